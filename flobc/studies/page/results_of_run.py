@@ -42,9 +42,9 @@ def measure_run(run: RunResult, title: str, *, with_alone: bool) -> Results:
     splits = run.splits
     if splits is None or splits.groups is None or splits.test_groups is None:
         raise UsageError("The task does not name the site of each training and test example.")
-    names = np.union1d(splits.groups, splits.test_groups).tolist()
-    if len(names) > MOST_SITES:
-        raise UsageError(f"The data has {len(names)} sites, but a page holds at most {MOST_SITES}.")
+    site_names = np.union1d(splits.groups, splits.test_groups).tolist()
+    if len(site_names) > MOST_SITES:
+        raise UsageError(f"The data has {len(site_names)} sites, but a page holds at most {MOST_SITES}.")
 
     task = run.prepared.task
     reader = run.open_chain()
@@ -53,13 +53,13 @@ def measure_run(run: RunResult, title: str, *, with_alone: bool) -> Results:
 
     encoding, origin = read_origin(task)
     table = origin if isinstance(origin, TableRows) else None
-    exact = None if table is None else read_encoding(encoding, "The task")
-    training, remarks = describe_training(reader, run.site_nodes, height)
+    exact_schema = None if table is None else read_encoding(encoding, "The task")
+    training_sentences, remarks = describe_training(reader, run.site_nodes, height)
     methods = (
-        *describe_task(reader.genesis, exact),
-        *describe_inputs(exact),
-        *describe_split(reader.genesis, exact),
-        *training,
+        *describe_task(reader.genesis, exact_schema),
+        *describe_inputs(exact_schema),
+        *describe_split(reader.genesis, exact_schema),
+        *training_sentences,
     )
 
     schema, notes = _derive_schema(encoding, table)
@@ -67,14 +67,16 @@ def measure_run(run: RunResult, title: str, *, with_alone: bool) -> Results:
         notes.append("If the earlier model was trained on these test patients, the figures are too good.")
 
     sites = []
-    for name in names:
-        alone = run.vectors_alone.get(name) if with_alone else None
-        figures = SiteData(splits, encoding, origin, name).measure(task, vector, "test", FEWEST_PERSONS, alone)
-        released = release(figures, FEWEST_PERSONS, schema)
+    for name in site_names:
+        local_model = run.vectors_alone.get(name) if with_alone else None
+        figures = SiteData(splits, encoding, origin, name).measure(task, vector, "test", FEWEST_PERSONS, local_model)
+        released_figures = release(figures, FEWEST_PERSONS, schema)
         is_external = not (figures.flow.train or figures.flow.validation)
-        sites.append(SiteResult(name, released, is_external=is_external, remarks=remarks.get(name, ())))
+        sites.append(SiteResult(name, released_figures, is_external=is_external, remarks=remarks.get(name, ())))
     if table is not None and table.groups is not None:
-        sites += [SiteResult(name, None, "no eligible patient") for name in np.setdiff1d(table.groups, names).tolist()]
+        sites += [
+            SiteResult(name, None, "no eligible patient") for name in np.setdiff1d(table.groups, site_names).tolist()
+        ]
 
     return Results(
         title=title,
@@ -90,20 +92,22 @@ def measure_run(run: RunResult, title: str, *, with_alone: bool) -> Results:
 def _derive_schema(encoding: Mapping[str, Any], table: TableRows | None) -> tuple[bytes, list[str]]:
     """Return the schema that a study would publish, and a note if it lacks columns.
 
-    The run's own schema will not do, because it names rare values.
+    The run's own schema cannot be used, because it names rare values. Without a table, the schema is empty.
     """
     if table is None:
         return b"", []
 
-    exact = read_encoding(encoding, "The task")
+    exact_schema = read_encoding(encoding, "The task")
     try:
-        public, _ = protect_encoding(exact, table.whole.select(np.concatenate(table.parts).tolist()))
+        public_schema, _ = protect_encoding(exact_schema, table.whole.select(np.concatenate(table.parts).tolist()))
     except DataError:
         return b"", ["Table 1 names no columns and classes, because too few patients share them."]
 
-    hidden = ", ".join(name for name in exact.inputs if name not in public.inputs)
-    notes = [f"Table 1 lacks these columns, in which too few patients differ: {hidden}."] if hidden else []
-    return json.dumps(public.to_json()).encode(), notes
+    hidden_columns = ", ".join(name for name in exact_schema.inputs if name not in public_schema.inputs)
+    notes = (
+        [f"Table 1 lacks these columns, in which too few patients differ: {hidden_columns}."] if hidden_columns else []
+    )
+    return json.dumps(public_schema.to_json()).encode(), notes
 
 
 def remove_results(root: Path) -> None:

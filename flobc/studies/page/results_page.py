@@ -99,14 +99,14 @@ def check_results(results: Results, folder: Path) -> list[str]:
         DataError: If a file is missing or differs, or if there is a further table.
     """
     try:
-        expected = render_results(results)
+        expected_files = render_results(results)
     except MissingExtraError as error:
         return [f"{PAGE} and its tables were not compared with the reports. {error}"]
 
-    for name, content in expected.items():
+    for name, content in expected_files.items():
         _require_content(folder / name, content)
     for path in sorted((folder / TABLES).glob("[!.]*.csv")):
-        if f"{TABLES}/{path.name}" not in expected:
+        if f"{TABLES}/{path.name}" not in expected_files:
             raise DataError(f"{path} does not follow from the sites' figures; move it out of the folder.")
     return []
 

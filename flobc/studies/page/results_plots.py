@@ -24,26 +24,26 @@ _GREY = "#5c6570"
 _WIDTH = 516
 """The width of a journal's page, 182 mm."""
 _FONT_SIZE = 8.5
-_CHARACTER = 5.5
+_CHARACTER_WIDTH = 5.5
 """The mean width of a number's characters in a wide font, which a reader's browser may substitute."""
-_TICK = 3
-_ROW = 16
-_AXIS = 36
+_TICK_LENGTH = 3
+_ROW_HEIGHT = 16
+_AXIS_SPACE = 36
 """The room below an axis, for its numbers and its title."""
 _INDENT = 8
-_COUNTS = (150, 192)
+_COUNT_COLUMN_ENDS = (150, 192)
 """Where the forest plot's columns of counts end."""
-_FOREST = 208
+_FOREST_AXIS_START = 208
 """Where its axis begins. It ends before the longest estimate."""
-_PANEL = 172
+_PANEL_SIZE = 172
 _PANEL_MARGINS = (46, 20)
 """The room to the left of a calibration plot and above it."""
 _PANEL_SIDE = 116
 _LONGEST_LABEL = 22
-_PLAIN = (0.02, 10_000)
+_PLAIN_NUMBER_RANGE = (0.02, 10_000)
 """Outside this range, the numbers of an axis would run into its title. They then get a common factor."""
 _SUPERSCRIPTS = str.maketrans("-0123456789", "⁻⁰¹²³⁴⁵⁶⁷⁸⁹")
-_AXES = {
+_AXIS_TITLES = {
     "binary": ("Predicted risk", "Observed proportion"),
     "classes": ("Probability of the answer", "Proportion correct"),
     "survival": ("Expected events per patient", "Observed events per patient"),
@@ -100,7 +100,9 @@ class _Scale:
     def exponent(self) -> int:
         """The power of ten that the labels leave out."""
         largest = max(map(abs, self.limits))
-        return 0 if _PLAIN[0] <= largest < _PLAIN[1] else 3 * math.floor(math.log10(largest) / 3)
+        return (
+            0 if _PLAIN_NUMBER_RANGE[0] <= largest < _PLAIN_NUMBER_RANGE[1] else 3 * math.floor(math.log10(largest) / 3)
+        )
 
     def add_factor(self, title: str) -> str:
         power = str(self.exponent).translate(_SUPERSCRIPTS)
@@ -139,23 +141,24 @@ class _Drawing:
         self.connect(scale.ends, (y, y))
 
         ticks = scale.list_ticks()
-        room = _CHARACTER * max(len(label) for _, label in ticks)
-        labelled = -math.inf
+        label_width = _CHARACTER_WIDTH * max(len(label) for _, label in ticks)
+        # Every tick is drawn, but a label only where it does not overlap the previous one.
+        last_label_x = -math.inf
         for x, label in ticks:
-            self.connect((x, x), (y, y + _TICK))
-            if round(x - labelled, 1) >= room:
-                self.write(x, y + _TICK + _FONT_SIZE, label, "middle")
-                labelled = x
+            self.connect((x, x), (y, y + _TICK_LENGTH))
+            if round(x - last_label_x, 1) >= label_width:
+                self.write(x, y + _TICK_LENGTH + _FONT_SIZE, label, "middle")
+                last_label_x = x
 
-        self.write(scale.middle, y + _AXIS - _FONT_SIZE, scale.add_factor(title), "middle")
+        self.write(scale.middle, y + _AXIS_SPACE - _FONT_SIZE, scale.add_factor(title), "middle")
 
     def add_y_axis(self, scale: _Scale, x: float, title: str) -> None:
         self.connect((x, x), scale.ends)
         for y, label in scale.list_ticks():
-            self.connect((x - _TICK, x), (y, y))
-            self.write(x - 2 * _TICK, y, label, "end")
+            self.connect((x - _TICK_LENGTH, x), (y, y))
+            self.write(x - 2 * _TICK_LENGTH, y, label, "end")
         if title:  # the rotation exchanges the two coordinates
-            self.write(-scale.middle, x - _AXIS, scale.add_factor(title), "middle", transform="rotate(-90)")
+            self.write(-scale.middle, x - _AXIS_SPACE, scale.add_factor(title), "middle", transform="rotate(-90)")
 
     def encode(self, height: float) -> bytes:
         start = (
@@ -172,18 +175,19 @@ class _Forest:
     def __init__(self, summary: PerformanceSummary) -> None:
         self._summary = summary
         self._drawing = _Drawing()
-        self._y = _ROW / 2
-        self._largest = max(each.patients for each in summary.measured)
+        self._y = _ROW_HEIGHT / 2
+        self._max_patients = max(each.patients for each in summary.measured)
         self._chance = CHANCE.get(summary.main)
 
         lines = [line for stratum in summary.strata for line in stratum.lines]
-        estimates = [found for line in lines if (found := line.estimate(summary.main))]
+        estimates = [site_estimate for line in lines if (site_estimate := line.estimate(summary.main))]
         values = [end for each in estimates for end in _get_ends(each)]
         limits = _find_limits(values if self._chance is None else [self._chance, *values])
-        longest = min(max((len(show_interval(each)) for each in estimates), default=0), 2 * _LONGEST_LABEL)
-        self._scale = _Scale(limits, (_FOREST, _WIDTH - _INDENT - _CHARACTER * longest))
+        longest_text = min(max((len(show_interval(each)) for each in estimates), default=0), 2 * _LONGEST_LABEL)
+        self._scale = _Scale(limits, (_FOREST_AXIS_START, _WIDTH - _INDENT - _CHARACTER_WIDTH * longest_text))
 
     def draw(self) -> bytes:
+        """Return the forest plot as SVG: a heading, a row for each site and each pooled estimate, and the axis."""
         title = _shorten(capitalise(self._summary.get_title(self._summary.main)), 2 * _LONGEST_LABEL)
         self._drawing.write(0, self._y, "Site", font_weight="bold")
         self._write_numbers(list(count_measured(self._summary, Line("", ()))), f"{title} (95 % CI)", "bold")
@@ -191,77 +195,85 @@ class _Forest:
         for stratum in self._summary.strata:
             self._add_stratum(stratum)
 
-        bottom = self._y + _ROW * 3 / 4
+        bottom = self._y + _ROW_HEIGHT * 3 / 4
         if self._chance is not None:
-            self._drawing.add_reference([self._scale(self._chance)] * 2, (_ROW, bottom))
+            self._drawing.add_reference([self._scale(self._chance)] * 2, (_ROW_HEIGHT, bottom))
         self._drawing.add_x_axis(self._scale, bottom, title)
-        return self._drawing.encode(bottom + _AXIS)
+        return self._drawing.encode(bottom + _AXIS_SPACE)
 
     def _write_numbers(self, counts: Sequence[str], estimate: str, weight: str) -> None:
-        for right, text in zip(_COUNTS, counts, strict=False):
+        for right, text in zip(_COUNT_COLUMN_ENDS, counts, strict=False):
             self._drawing.write(right, self._y, text, "end", font_weight=weight)
         self._drawing.write(_WIDTH - 2, self._y, estimate, "end", font_weight=weight)
 
     def _add_stratum(self, stratum: Stratum) -> None:
-        self._y += _ROW * 5 / 4
+        self._y += _ROW_HEIGHT * 5 / 4
         self._drawing.write(0, self._y, stratum.title, font_style="italic")
         for line in stratum.lines:
-            self._y += _ROW
+            self._y += _ROW_HEIGHT
             self._add_line(line, is_counted=bool(stratum.clause))
         if fit := stratum.pooled.fit_random_effects(self._summary.main):
-            self._y += _ROW
+            self._y += _ROW_HEIGHT
             self._drawing.write(_INDENT, self._y, f"Heterogeneity: I² = {100 * fit.i_squared:.0f} %", fill=_GREY)
 
     def _add_line(self, line: Line, *, is_counted: bool) -> None:
+        """Draw one row: a diamond for a pooled estimate, a square for a site's, or the reason why there is none.
+
+        The square is filled if the site ``is_counted`` in a pooled estimate.
+        """
         drawing = self._drawing
         y = self._y
-        weight = "bold" if line.is_pooled else "normal"
-        drawing.write(_INDENT, y, _shorten_name(line), font_weight=weight)
+        font_weight = "bold" if line.is_pooled else "normal"
+        drawing.write(_INDENT, y, _shorten_name(line), font_weight=font_weight)
 
         estimate = line.estimate(self._summary.main)
         if estimate is None:
             drawing.write(_WIDTH - 2, y, _shorten(line.gap, 3 * _LONGEST_LABEL), "end", fill=_GREY, font_style="italic")
             return
-        self._write_numbers(list(count_measured(self._summary, line).values()), show_interval(estimate), weight)
+        self._write_numbers(list(count_measured(self._summary, line).values()), show_interval(estimate), font_weight)
 
         low, high = map(self._scale, _get_ends(estimate))
         x = self._scale(estimate.value)
         if line.is_pooled:
-            corners = ((low, y), (x, y - _ROW / 3), (high, y), (x, y + _ROW / 3))
+            corners = ((low, y), (x, y - _ROW_HEIGHT / 3), (high, y), (x, y + _ROW_HEIGHT / 3))
             drawing.add("polygon", points=" ".join(f"{a:.1f},{b:.1f}" for a, b in corners), stroke="black")
             return
 
-        side = max(2.5, _ROW / 2 * math.sqrt(line.patients / self._largest))  # the area shows the site's weight
+        side = max(
+            2.5, _ROW_HEIGHT / 2 * math.sqrt(line.patients / self._max_patients)
+        )  # the area shows the site's weight
         drawing.connect((low, high), (y, y), _BLUE, stroke_width="1")
         fill = _BLUE if is_counted else "white"
         drawing.add("rect", x=x - side / 2, y=y - side / 2, width=side, height=side, stroke=_BLUE, fill=fill)
 
 
 def _draw_calibration(summary: PerformanceSummary, lines: Sequence[Line]) -> bytes:
-    columns = 2 if len(lines) == 4 else min(3, len(lines))
-    points = [list_points(line) for line in lines]
+    """Return an SVG with one calibration plot for each site in ``lines``: observed against predicted outcomes."""
+    num_columns = 2 if len(lines) == 4 else min(3, len(lines))  # four panels make a square
+    points_by_site = [list_points(line) for line in lines]
 
+    # All panels and both axes share one range.
     values = []
-    for site in points:
-        for _, predicted, observed in site:
+    for site_points in points_by_site:
+        for _, predicted, observed in site_points:
             values += [predicted, *_get_ends(observed)]
     limits = _find_limits(values if summary.kind == "number" else [0, *values])
-    x_title, y_title = _AXES.get(summary.kind, ("Mean prediction", "Mean outcome"))
+    x_title, y_title = _AXIS_TITLES.get(summary.kind, ("Mean prediction", "Mean outcome"))
 
     drawing = _Drawing()
-    for place, (line, site) in enumerate(zip(lines, points, strict=True)):
-        row, column = divmod(place, columns)
-        left = (_WIDTH - columns * _PANEL) / 2 + column * _PANEL + _PANEL_MARGINS[0]
-        top = row * _PANEL + _PANEL_MARGINS[1]
-        across = _Scale(limits, (left, left + _PANEL_SIDE))
-        up = _Scale(limits, (top + _PANEL_SIDE, top))
+    for index, (line, site_points) in enumerate(zip(lines, points_by_site, strict=True)):
+        row, column = divmod(index, num_columns)
+        left = (_WIDTH - num_columns * _PANEL_SIZE) / 2 + column * _PANEL_SIZE + _PANEL_MARGINS[0]
+        top = row * _PANEL_SIZE + _PANEL_MARGINS[1]
+        x_scale = _Scale(limits, (left, left + _PANEL_SIDE))
+        y_scale = _Scale(limits, (top + _PANEL_SIDE, top))
 
-        drawing.write(across.middle, top - _FONT_SIZE, _shorten_name(line), "middle", font_weight="bold")
-        drawing.add_x_axis(across, top + _PANEL_SIDE, x_title)
-        drawing.add_y_axis(up, left, "" if column else y_title)
-        drawing.add_reference(across.ends, up.ends)
+        drawing.write(x_scale.middle, top - _FONT_SIZE, _shorten_name(line), "middle", font_weight="bold")
+        drawing.add_x_axis(x_scale, top + _PANEL_SIDE, x_title)
+        drawing.add_y_axis(y_scale, left, "" if column else y_title)
+        drawing.add_reference(x_scale.ends, y_scale.ends)
 
-        for _, predicted, observed in site:
-            drawing.connect([across(predicted)] * 2, [up(end) for end in _get_ends(observed)], _BLUE)
-            drawing.add("circle", cx=across(predicted), cy=up(observed.value), r=2, fill=_BLUE)
-    return drawing.encode(math.ceil(len(lines) / columns) * _PANEL)
+        for _, predicted, observed in site_points:
+            drawing.connect([x_scale(predicted)] * 2, [y_scale(end) for end in _get_ends(observed)], _BLUE)
+            drawing.add("circle", cx=x_scale(predicted), cy=y_scale(observed.value), r=2, fill=_BLUE)
+    return drawing.encode(math.ceil(len(lines) / num_columns) * _PANEL_SIZE)

@@ -63,21 +63,33 @@ class Cohort:
     flow_sketches: str = ""
 
     def add_sketches(self, figures: SiteFigures, encoding: TableEncoding, classes: Indices | None) -> SiteFigures:
-        """Return the statistics with their sketches, if any. ``classes`` are those of all examples, (N,)."""
+        """Return the statistics with the sketches of their counts, or unchanged if this cohort is not a whole table.
+
+        Args:
+            figures: The flow and table 1 of this cohort.
+            encoding: The table's schema.
+            classes: The class of each example of all parts, (N,), or None if the outcome has no classes.
+        """
         if self.buckets is None or self.first_rows is None:
             return figures
 
-        inputs = {shorten_name(column.name): column for column in encoding.columns if column.width}
-        cells = [(each, find_cells(inputs[each.name], self.first_rows)) for each in figures.columns]
+        inputs_by_name = {shorten_name(column.name): column for column in encoding.columns if column.width}
+        cell_indices_by_column = [
+            (characteristic, find_cells(inputs_by_name[characteristic.name], self.first_rows))
+            for characteristic in figures.columns
+        ]
         if figures.outcome is not None and classes is not None:
-            cells.append((figures.outcome, find_classes(classes, np.concatenate(self.persons))))
+            cell_indices_by_column.append((figures.outcome, find_classes(classes, np.concatenate(self.persons))))
 
         return SketchedFigures(
             **dict(figures),
             criteria=self.criteria,
             split_by=self.split_by,
             flow_sketches=self.flow_sketches,
-            cell_sketches={each.name: sketch_sets(self.buckets, places, len(each.cells)) for each, places in cells},
+            cell_sketches={
+                characteristic.name: sketch_sets(self.buckets, cell_indices, len(characteristic.cells))
+                for characteristic, cell_indices in cell_indices_by_column
+            },
         )
 
     def count_flow(self) -> Flow:
@@ -102,23 +114,33 @@ def count_persons(persons: Indices) -> int:
 
 
 def find_table_cohort(rows: TableRows, encoding: TableEncoding, site: str | None) -> Cohort:
-    """Return the cohort of a table, or of its rows that belong to ``site``."""
-    is_own = np.ones(len(rows.whole), dtype=bool) if site is None else np.asarray(rows.groups == site)
-    parts = [part[is_own[part]] for part in rows.parts]
-    used = np.sort(np.concatenate(parts))
+    """Return the cohort of a table: the patient behind each example, and the numbers of excluded patients.
 
-    person_column = Persons(rows.whole.select(used.tolist()), encoding).column
+    Args:
+        rows: The whole table, with the rows that are eligible and those of training, validation and test.
+        encoding: The table's schema.
+        site: The name of one group of rows to describe alone. With None, all rows count, and the cohort also gets the
+            sketches with which later reports are compared.
+    """
+    is_site_row = np.ones(len(rows.whole), dtype=bool) if site is None else np.asarray(rows.groups == site)
+    parts = [part[is_site_row[part]] for part in rows.parts]
+    included_rows = np.sort(np.concatenate(parts))
+
+    person_column = Persons(rows.whole.select(included_rows.tolist()), encoding).column
     persons = identify_persons(rows.whole, person_column)
-    eligible = count_persons(persons[rows.eligible[is_own[rows.eligible]]])
-    firsts = used[np.unique(persons[used], return_index=True)[1]]
+    num_eligible = count_persons(persons[rows.eligible[is_site_row[rows.eligible]]])
+    first_row_indices = included_rows[
+        np.unique(persons[included_rows], return_index=True)[1]
+    ]  # the first row of each included patient
 
     cohort = Cohort(
         tuple(persons[part] for part in parts),
-        ineligible=count_persons(persons[is_own]) - eligible,
-        without_outcome=eligible - len(firsts),
-        first_rows=rows.whole.select(firsts.tolist()),
+        ineligible=count_persons(persons[is_site_row]) - num_eligible,
+        without_outcome=num_eligible - len(first_row_indices),
+        first_rows=rows.whole.select(first_row_indices.tolist()),
     )
-    if site is not None:  # a run publishes nothing
+    # Only a simulated run selects one site from a table. It publishes no report, so it needs no sketches.
+    if site is not None:
         return cohort
 
     # Each patient's step in the flow. If a column divides the included patients, each part is a step of its own.
@@ -126,16 +148,17 @@ def find_table_cohort(rows: TableRows, encoding: TableEncoding, site: str | None
     ineligible, without_outcome, included = range(3)
     steps = np.full(len(buckets), ineligible)
     steps[persons[rows.eligible]] = without_outcome
-    for place, part in enumerate(parts if rows.split_by else [used]):
-        steps[persons[part]] = included + place
+    for part_index, part in enumerate(parts if rows.split_by else [included_rows]):
+        steps[persons[part]] = included + part_index
 
-    outcome = filter(None, (encoding.label.column, encoding.time))
-    criteria = {column.name for column in outcome if mark_declared_missing(column, rows.whole).any()}
-    criteria |= {parse_criterion(each)[0] for each in rows.where}
+    # The columns that decide who is included: outcome columns with a missing code, and those of the study's criteria.
+    outcome_columns = filter(None, (encoding.label.column, encoding.time))
+    criteria = {column.name for column in outcome_columns if mark_declared_missing(column, rows.whole).any()}
+    criteria |= {parse_criterion(criterion)[0] for criterion in rows.where}
 
     return replace(
         cohort,
-        buckets=buckets[persons[firsts]],
+        buckets=buckets[persons[first_row_indices]],
         criteria=tuple(sorted(map(shorten_name, criteria))),
         split_by=shorten_name(rows.split_by) if rows.split_by else "",
         flow_sketches=sketch_sets(buckets, steps, steps.max() + 1),
@@ -143,24 +166,30 @@ def find_table_cohort(rows: TableRows, encoding: TableEncoding, site: str | None
 
 
 def find_example_cohort(parts: Sequence[Examples], chosen: Sequence[Indices]) -> Cohort:
-    """Return the cohort of the ``chosen`` examples of each part. Each example is a patient, unless it is a copy."""
+    """Return the cohort of the ``chosen`` examples of each part.
+
+    Each example counts as one patient, but the copies in ``RepeatedExamples`` count as the same patient.
+    """
     persons = []
-    start = 0
+    first_id = 0
     for part, rows in zip(parts, chosen, strict=True):
-        own = rows
+        person_ids = rows
         if isinstance(part, RepeatedExamples):
-            _, own = np.unique(np.asarray(part.features)[rows], axis=0, return_inverse=True)
-        persons.append(start + own)
-        start += len(part)
+            _, person_ids = np.unique(np.asarray(part.features)[rows], axis=0, return_inverse=True)
+        persons.append(first_id + person_ids)
+        first_id += len(part)
     return Cohort(tuple(persons))
 
 
 def describe_columns(table: Table, encoding: TableEncoding, min_patients: int) -> tuple[list[Characteristic], int]:
-    """Describe the model's inputs in a table with one row per patient. Also return how many did not fit."""
+    """Return table 1's entries for the model's inputs, and how many inputs were omitted to fit the size limits.
+
+    ``table`` must have one row per patient.
+    """
     inputs = [column for column in encoding.columns if column.width]
-    described = [describe_column(column, table, min_patients) for column in inputs[:MOST_COLUMNS]]
-    fitting = int((np.cumsum([len(column.cells) for column in described]) <= MOST_CELLS).sum())
-    return described[:fitting], len(inputs) - fitting
+    characteristics = [describe_column(column, table, min_patients) for column in inputs[:MOST_COLUMNS]]
+    num_fitting = int((np.cumsum([len(column.cells) for column in characteristics]) <= MOST_CELLS).sum())
+    return characteristics[:num_fitting], len(inputs) - num_fitting
 
 
 def describe_column(column: Column, table: Table, min_patients: int) -> Characteristic:
@@ -174,16 +203,18 @@ def describe_column(column: Column, table: Table, min_patients: int) -> Characte
         return describe_numbers(column.name, read_numbers(column, table), min_patients, kind)
 
     values = _list_values(column)
-    *counts, other, missing = np.bincount(find_cells(column, table), minlength=len(values) + 2).tolist()
-    named = [Cell(name=shorten_name(value), count=count) for value, count in zip(values, counts, strict=True)]
-    cells = (*named, Cell(role="other", count=other), Cell(role="missing", count=missing))
+    *counts, num_other, num_missing = np.bincount(find_cells(column, table), minlength=len(values) + 2).tolist()
+    value_cells = [Cell(name=shorten_name(value), count=count) for value, count in zip(values, counts, strict=True)]
+    cells = (*value_cells, Cell(role="other", count=num_other), Cell(role="missing", count=num_missing))
     return Characteristic(name=shorten_name(column.name), kind="category", cells=cells)
 
 
 def find_cells(column: Column, table: Table) -> Indices:
     """Return the place of each row's cell in the result of :func:`describe_column`."""
     if column.kind != "category":
-        return np.where(np.isfinite(read_numbers(column, table)), 0, 1)
+        return np.where(np.isfinite(read_numbers(column, table)), 0, 1)  # the cells "known" and "missing"
+
+    # The cells are the column's values, then "other", and then "missing", which is read as an empty text.
     values = _list_values(column)
     places = {value: place for place, value in enumerate(values)} | {"": len(values) + 1}
     return np.array([places.get(cell, len(values)) for cell in read_categories(column, table)], np.int64)
@@ -240,29 +271,35 @@ def limit_outliers(numbers: Numbers, persons: Indices, min_patients: int) -> Num
         persons: The patient of each row, (N,).
         min_patients: The site's threshold.
     """
-    cut = winsorise(numbers, persons, min_patients)
-    if np.isnan(cut).all():
-        return cut
+    winsorised = winsorise(numbers, persons, min_patients)
+    if np.isnan(winsorised).all():
+        return winsorised
 
-    squares = np.bincount(persons, (numbers - numbers.mean()) ** 2)
-    one_dominates = squares.max() > _ONE_DOMINATES * squares.sum()
-    few_dominate = cut.var() < (1 - _FEW_DOMINATE) * numbers.var()
-    return cut if one_dominates or few_dominate else numbers
+    squares_by_patient = np.bincount(persons, (numbers - numbers.mean()) ** 2)
+    one_dominates = squares_by_patient.max() > _ONE_DOMINATES * squares_by_patient.sum()
+    few_dominate = winsorised.var() < (1 - _FEW_DOMINATE) * numbers.var()
+    return winsorised if one_dominates or few_dominate else numbers
 
 
 def shows_few_patients(numbers: Numbers, persons: Indices, min_patients: int) -> bool:
-    """Return whether a mean and a variance would give away a small count, as those of a rare flag do."""
-    values = np.unique(numbers)
-    if len(values) <= 1:  # equal values may be those of winsorising, and so an order statistic
+    """Return whether a mean and a variance would reveal a count of fewer than ``min_patients`` patients.
+
+    They do so if the numbers have so few distinct values that the two determine the count of each, as with a rare flag.
+    """
+    distinct_values = np.unique(numbers)
+    if (
+        len(distinct_values) <= 1
+    ):  # winsorising may have made all values equal, and the mean is then one patient's value
         return True
-    if len(values) > _FEW_VALUES:
+    if len(distinct_values) > _FEW_VALUES:
         return False
-    return any(count_persons(persons[numbers == value]) < min_patients for value in values)
+    return any(count_persons(persons[numbers == value]) < min_patients for value in distinct_values)
 
 
-def _compute_moments(known: Numbers, missing: int, min_patients: int) -> Moments | None:
-    persons = np.arange(len(known))
-    numbers = limit_outliers(known, persons, min_patients)
+def _compute_moments(known_values: Numbers, num_missing: int, min_patients: int) -> Moments | None:
+    """Return the rounded mean and standard deviation of one value per patient, or None if they must not be shown."""
+    persons = np.arange(len(known_values))
+    numbers = limit_outliers(known_values, persons, min_patients)
     if shows_few_patients(numbers, persons, min_patients):
         return None
     deviation = float(numbers.std(ddof=1))
@@ -270,13 +307,15 @@ def _compute_moments(known: Numbers, missing: int, min_patients: int) -> Moments
         return None
 
     decimals = count_decimals(deviation / sqrt(len(numbers)))
-    if 0 < missing < min_patients:  # a precise mean of whole numbers would give its hidden denominator away
-        step = float(np.diff(np.unique(numbers)).min())
-        decimals = min(decimals, floor(log10(len(known) + missing - min_patients) - log10(step)))
+    # If few values are missing, their count is hidden. A precise mean of whole numbers would reveal its denominator,
+    # and so that count. Round until the last digit is no finer than the values' smallest step over the patients.
+    if 0 < num_missing < min_patients:
+        smallest_step = float(np.diff(np.unique(numbers)).min())
+        decimals = min(decimals, floor(log10(len(known_values) + num_missing - min_patients) - log10(smallest_step)))
 
     return Moments(
         mean=round(float(numbers.mean()), decimals),
         deviation=round(deviation, decimals),
         decimals=decimals,
-        is_winsorised=not np.array_equal(numbers, known),
+        is_winsorised=not np.array_equal(numbers, known_values),
     )

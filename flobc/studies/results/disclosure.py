@@ -46,19 +46,19 @@ def release(figures: SiteFigures, min_patients: int, schema: bytes) -> SiteFigur
     if figures.min_patients < min_patients:
         raise DataError(f"The statistics protect groups of {figures.min_patients} patients, not of {min_patients}.")
 
-    described = _release_description(figures, min_patients, _read_schema(schema))
-    performance = _release_performance(figures, described)
+    description = _release_description(figures, min_patients, _read_schema(schema))
+    performance = _release_performance(figures, description)
     if isinstance(performance, Performance):
-        return described.model_copy(update={"performance": round_performance(performance)})
+        return description.model_copy(update={"performance": round_performance(performance)})
 
     withheld = performance
-    patients = described.flow.patients
-    expected = None
-    if withheld == "few_events" and figures.expected_events and patients:
-        rounded = round_expected_events(figures.expected_events, min_patients)
+    num_patients = description.flow.patients
+    expected_events = None
+    if withheld == "few_events" and figures.expected_events and num_patients:
+        rounded_events = round_expected_events(figures.expected_events, min_patients)
         # Readers refuse a report that expects more events than it has patients.
-        expected = rounded.model_copy(update={"value": min(rounded.value, float(patients))})
-    return described.model_copy(update={"withheld": withheld, "expected_events": expected})
+        expected_events = rounded_events.model_copy(update={"value": min(rounded_events.value, float(num_patients))})
+    return description.model_copy(update={"withheld": withheld, "expected_events": expected_events})
 
 
 def _release_description(figures: SiteFigures, min_patients: int, encoding: TableEncoding | None) -> SiteFigures:
@@ -71,10 +71,10 @@ def _release_description(figures: SiteFigures, min_patients: int, encoding: Tabl
     columns: tuple[Characteristic, ...] = ()
     if flow.patients:
         if figures.outcome is not None:
-            outcome = _protect(_name_outcome(figures.outcome, encoding), min_patients)
+            outcome = _hide_small_counts(_name_outcome(figures.outcome, encoding), min_patients)
         columns = tuple(
-            _protect(column, min_patients, is_withheld=column.name in figures.withheld_parts)
-            for column in _list_public(figures.columns, encoding)
+            _hide_small_counts(column, min_patients, is_withheld=column.name in figures.withheld_parts)
+            for column in _list_schema_columns(figures.columns, encoding)
         )
 
     parts = (EXCLUSIONS, *(column.name for column in columns))
@@ -90,33 +90,44 @@ def _release_description(figures: SiteFigures, min_patients: int, encoding: Tabl
 
 
 def suppress_cells(cells: Sequence[Cell], min_patients: int) -> tuple[Cell, ...]:
-    """Hide the cells with few patients, and enough others that the public total says nothing about them (RESULTS-4).
+    """Hide the cells with few patients, and enough other cells that the public total reveals nothing (RESULTS-4).
 
-    Others are hidden from the last one on, because a choice by size would bound them. Their sum must leave room for
-    every few cell to be as large as it can. Then all values of the few cells give the same result.
+    The other cells are hidden in reverse order of their names, because choosing them by size would tell a reader bounds
+    on their counts. The hidden sum must be large enough that each small cell could have any count from 1 to
+    ``min_patients - 1``. If that is impossible, all cells are hidden.
 
     >>> [cell.count for cell in suppress_cells([Cell(count=count) for count in (60, 2, 38, 0)], 5)]
     [60, None, None, 0]
     """
     counts = [cell.count or 0 for cell in cells]
-    few = {place for place, cell in enumerate(cells) if _is_few(cell.count, min_patients)}
-    if not few:
+    small_indices = {index for index, cell in enumerate(cells) if _is_few(cell.count, min_patients)}
+    if not small_indices:
         return tuple(cells)
 
-    hidden = set(few)
-    room = sum(counts[place] - (min_patients - 1) for place in few)
-    # By name, because two schemas with different orders would hide different cells.
-    by_name = sorted(range(len(cells)), key=lambda at: (cells[at].role != "value", cells[at].name, at))
-    for place in reversed(by_name):
-        if room <= 0 and counts[place] >= min_patients:
-            hidden.add(place)
-            room += counts[place] - min_patients
+    # The slack is by how much the hidden sum exceeds the sum with each small cell at ``min_patients - 1`` and each
+    # other hidden cell at ``min_patients``. Cells are hidden until it is positive.
+    hidden_indices = set(small_indices)
+    slack = sum(counts[index] - (min_patients - 1) for index in small_indices)
+    # Choose the further cells by name and not by position. Otherwise two schemas that list the values in different
+    # orders would hide different cells, and the two reports together could reveal them.
+    indices_by_name = sorted(
+        range(len(cells)), key=lambda position: (cells[position].role != "value", cells[position].name, position)
+    )
+    for index in reversed(indices_by_name):
+        if slack <= 0 and counts[index] >= min_patients:
+            hidden_indices.add(index)
+            slack += counts[index] - min_patients
 
-    if room <= 0:
+    if slack <= 0:
         return _hide_all(cells)
     return tuple(
-        Cell(role=cell.role, name=cell.name, count=None if place in hidden else cell.count, is_few=place in few)
-        for place, cell in enumerate(cells)
+        Cell(
+            role=cell.role,
+            name=cell.name,
+            count=None if index in hidden_indices else cell.count,
+            is_few=index in small_indices,
+        )
+        for index, cell in enumerate(cells)
     )
 
 
@@ -136,124 +147,164 @@ def _read_schema(schema: bytes) -> TableEncoding | None:
 
 
 def _release_flow(flow: Flow, min_patients: int) -> Flow:
-    """Hide the small counts of the flow, and those from which they could be derived.
+    """Return the flow of patients without its small counts, and without those from which they could be derived.
 
-    The chain states the training rows, so they cannot protect another part. No total includes the exclusions.
+    The number of training rows is public in the chain, so hiding it cannot protect another part. The excluded
+    patients are part of no total, so hiding their counts requires hiding no other.
     """
-    counts = ("patients", "train", "validation", "test", "ineligible", "without_outcome")
-    hidden = {name for name in counts if _is_few(getattr(flow, name), min_patients)}
-    if "patients" in hidden:
-        return Flow.model_validate(dict.fromkeys(counts))
+    count_names = ("patients", "train", "validation", "test", "ineligible", "without_outcome")
+    hidden_names = {name for name in count_names if _is_few(getattr(flow, name), min_patients)}
+    if "patients" in hidden_names:  # hide every count
+        return Flow.model_validate(dict.fromkeys(count_names))
 
-    if hidden & {"train", "validation", "test"}:
-        hidden |= {"validation", "test"}
-    in_two_parts = sum(filter(None, (flow.train, flow.validation, flow.test))) - (flow.patients or 0)
-    if _is_few(in_two_parts, min_patients):
-        hidden.add("validation")
-    return flow.model_copy(update=dict.fromkeys(hidden))
+    if hidden_names & {"train", "validation", "test"}:
+        hidden_names |= {"validation", "test"}
+    num_in_several_parts = sum(filter(None, (flow.train, flow.validation, flow.test))) - (flow.patients or 0)
+    if _is_few(num_in_several_parts, min_patients):
+        hidden_names.add("validation")
+    return flow.model_copy(update=dict.fromkeys(hidden_names))
 
 
 def _name_outcome(outcome: Characteristic, encoding: TableEncoding | None) -> Characteristic:
-    """Return the outcome with no other names than those of the schema."""
+    """Return the outcome with only the names that the public schema has. Other classes are numbered instead."""
     name = shorten_name(encoding.label.name) if encoding else UNNAMED_OUTCOME
     if outcome.kind != "category":
-        return _keep_values(outcome, ()).model_copy(update={"name": name})
+        return _merge_unlisted_values(outcome, ()).model_copy(update={"name": name})
 
-    public = tuple(map(shorten_name, encoding.label.classes)) if encoding and not encoding.time else SURVIVAL_CLASSES
-    is_public = tuple(cell.name for cell in outcome.cells) == public
+    public_classes = (
+        tuple(map(shorten_name, encoding.label.classes)) if encoding and not encoding.time else SURVIVAL_CLASSES
+    )
+    has_public_names = tuple(cell.name for cell in outcome.cells) == public_classes
     cells = [
-        Cell(name=cell.name if is_public else f"class {place}", count=cell.count)
-        for place, cell in enumerate(outcome.cells)
+        Cell(name=cell.name if has_public_names else f"class {index}", count=cell.count)
+        for index, cell in enumerate(outcome.cells)
     ]
     return Characteristic(name=name, kind="category", cells=tuple(cells))
 
 
-def _list_public(columns: Sequence[Characteristic], encoding: TableEncoding | None) -> list[Characteristic]:
+def _list_schema_columns(columns: Sequence[Characteristic], encoding: TableEncoding | None) -> list[Characteristic]:
     """Return the columns that the schema has, with only the values that it names."""
     if encoding is None:
         return []
     public = {(shorten_name(each.name), each.kind): each.values for each in encoding.columns}
-    return [_keep_values(each, public[each.name, each.kind]) for each in columns if (each.name, each.kind) in public]
+    return [
+        _merge_unlisted_values(each, public[each.name, each.kind])
+        for each in columns
+        if (each.name, each.kind) in public
+    ]
 
 
-def _keep_values(column: Characteristic, values: Sequence[str]) -> Characteristic:
+def _merge_unlisted_values(column: Characteristic, values: Sequence[str]) -> Characteristic:
     """Return the column with all patients whose value is not among ``values`` in the cell ``other``."""
     if column.kind != "category":
         return column.model_copy(update={"cells": tuple(Cell(role=c.role, count=c.count) for c in column.cells)})
 
-    public = set(map(shorten_name, values))
-    merged: dict[Cell, int | None] = {}
+    public_values = set(map(shorten_name, values))
+    merged_counts: dict[Cell, int | None] = {}
     for cell in column.cells:
         key = Cell(role="missing" if cell.role == "missing" else "other", count=None)
-        if cell.role == "value" and cell.name in public:
+        if cell.role == "value" and cell.name in public_values:
             key = Cell(name=cell.name, count=None)
-        before = merged.pop(key, 0)  # so that the place of "other" does not show where a rare value was
-        merged[key] = None if before is None or cell.count is None else before + cell.count
+        # Removing and adding the key moves it to the end, so the place of "other" does not show where a rare value was.
+        previous_count = merged_counts.pop(key, 0)
+        merged_counts[key] = None if previous_count is None or cell.count is None else previous_count + cell.count
 
-    cells = tuple(key.model_copy(update={"count": count}) for key, count in merged.items())
+    cells = tuple(key.model_copy(update={"count": count}) for key, count in merged_counts.items())
     return Characteristic(name=column.name, kind="category", cells=cells)
 
 
-def _protect(column: Characteristic, min_patients: int, *, is_withheld: bool = False) -> Characteristic:
+def _hide_small_counts(column: Characteristic, min_patients: int, *, is_withheld: bool = False) -> Characteristic:
+    """Return a column of table 1 with its small counts hidden, and without its mean if too few values are known.
+
+    With ``is_withheld``, all counts and the mean are hidden.
+    """
+    # For a numeric column, the first cell counts the known values, from which the mean is computed.
     has_mean = not is_withheld and (column.cells[0].count or 0) >= count_needed_for_mean(min_patients)
     cells = _hide_all(column.cells) if is_withheld else suppress_cells(column.cells, min_patients)
     return Characteristic(name=column.name, kind=column.kind, cells=cells, moments=column.moments if has_mean else None)
 
 
-def _is_solvable(described: SiteFigures, patients: int) -> bool:
-    """Return whether the metrics would be equations for a small table of categories (RESULTS-15).
+def _is_solvable(description: SiteFigures, patients: int) -> bool:
+    """Return whether a reader could solve the metrics for the counts of a small table of categories (RESULTS-15).
 
-    The answer follows from what leaves anyway, so it says nothing about a hidden cell.
+    Only the released ``description`` is used, so the answer itself says nothing about a hidden cell.
     """
-    if {column.kind for column in described.columns} != {"category"}:
+    if {column.kind for column in description.columns} != {"category"}:
         return False
-    hides_cell = any(cell.count is None for column in described.columns for cell in column.cells)
-    return is_table_solvable(len(described.columns), patients, described.min_patients, hides_cell=hides_cell)
+    hides_cell = any(cell.count is None for column in description.columns for cell in column.cells)
+    return is_table_solvable(len(description.columns), patients, description.min_patients, hides_cell=hides_cell)
 
 
-def _release_performance(figures: SiteFigures, described: SiteFigures) -> Performance | Withheld:
-    """Return the metrics that may leave the site together with ``described``, or why there are none."""
-    flow = described.flow
-    min_patients = described.min_patients
-    measured = figures.performance
-    patients = flow.count_measured(figures.rows)
-    if measured is None and not figures.withheld:
+def _release_performance(figures: SiteFigures, description: SiteFigures) -> Performance | Withheld:
+    """Return the metrics that may leave the site, or else the reason why there are none.
+
+    Args:
+        figures: The exact statistics.
+        description: The flow and table 1, as they leave the site.
+    """
+    flow = description.flow
+    min_patients = description.min_patients
+    performance = figures.performance
+    num_measured = flow.count_measured(figures.rows)
+    if performance is None and not figures.withheld:  # no model was measured, so nothing is withheld
         return ""
 
-    # Reasons that depend on no outcome come first.
-    if not patients or _is_few((flow.patients or 0) - patients, min_patients):
+    # The reasons that depend on no outcome are tested first.
+    if not num_measured or _is_few((flow.patients or 0) - num_measured, min_patients):
         return "few_patients"
-    if _is_solvable(described, patients):
+    if _is_solvable(description, num_measured):
         return "few_alike"
-    if measured is None:
+    if performance is None:
         return figures.withheld
 
-    if not _may_state_events(measured, flow.patients or 0, described.outcome, min_patients):
-        lead = measured.metrics["accuracy"].minus_constant if measured.kind == "classes" else None
-        if measured.kind in ("binary", "survival") or (lead is not None and not lead.value):
+    if not _may_state_events(performance, flow.patients or 0, description.outcome, min_patients):
+        gain_over_constant = performance.metrics["accuracy"].minus_constant if performance.kind == "classes" else None
+        if performance.kind in ("binary", "survival") or (
+            gain_over_constant is not None and not gain_over_constant.value
+        ):
             return "few_events"
-        metrics = measured.metrics
-        if measured.kind == "classes":  # the constant answer's accuracy is the share of its class
-            metrics = {name: each.model_copy(update={"minus_constant": None}) for name, each in metrics.items()}
-        measured = measured.model_copy(update={"events": None, "event_class": None, "metrics": metrics})
+        metrics = performance.metrics
+        if performance.kind == "classes":  # the constant answer's accuracy is the share of its class
+            metrics = {name: metric.model_copy(update={"minus_constant": None}) for name, metric in metrics.items()}
+        performance = performance.model_copy(update={"events": None, "event_class": None, "metrics": metrics})
 
-    if measured.kind == "classes" and described.outcome and any(cell.count is None for cell in described.outcome.cells):
+    if (
+        performance.kind == "classes"
+        and description.outcome
+        and any(cell.count is None for cell in description.outcome.cells)
+    ):
         # Each patient of an unlikely class adds a known, large term to a score of the probabilities.
-        metrics = {name: each for name, each in measured.metrics.items() if name not in ("brier", "own")}
-        measured = measured.model_copy(update={"metrics": metrics})
+        metrics = {name: metric for name, metric in performance.metrics.items() if name not in ("brier", "own")}
+        performance = performance.model_copy(update={"metrics": metrics})
 
-    if any(min(group.patients, group.smallest_cell) < min_patients for group in measured.groups):
-        measured = measured.model_copy(update={"groups": ()})  # the other groups would give this one away
-    return measured
+    if any(min(group.patients, group.smallest_cell) < min_patients for group in performance.groups):
+        # Drop all risk groups, because the small one could be computed from the others.
+        performance = performance.model_copy(update={"groups": ()})
+    return performance
 
 
-def _may_state_events(measured: Performance, patients: int, outcome: Characteristic | None, min_patients: int) -> bool:
-    """Return whether no cell is few in the table of measured and other patients, with and without the event."""
-    place = measured.event_class
-    total = outcome.cells[place].count if outcome and place is not None and place < len(outcome.cells) else None
-    if total is None or measured.events is None:
+def _may_state_events(
+    performance: Performance, num_patients: int, outcome: Characteristic | None, min_patients: int
+) -> bool:
+    """Return whether the number of events among the measured patients may be published.
+
+    Together with table 1, that number gives a 2 x 2 table: measured or not, and with or without the event. None of its
+    four cells may be small or unknown.
+    """
+    event_class = performance.event_class
+    total_events = (
+        outcome.cells[event_class].count
+        if outcome and event_class is not None and event_class < len(outcome.cells)
+        else None
+    )
+    if total_events is None or performance.events is None:
         return False
 
-    without = measured.patients - measured.events
-    cells = (measured.events, without, total - measured.events, patients - total - without)
+    measured_without_event = performance.patients - performance.events
+    cells = (
+        performance.events,
+        measured_without_event,
+        total_events - performance.events,
+        num_patients - total_events - measured_without_event,
+    )
     return not any(_is_few(count, min_patients) for count in cells)

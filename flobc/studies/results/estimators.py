@@ -23,7 +23,7 @@ from flobc.studies.results.figures import LARGEST, Estimate
 
 Array = npt.NDArray[Any]
 
-_STEEPEST = 20.0
+_MAX_SLOPE = 20.0
 """A log hazard ratio per standard deviation beyond this means that the risks order the events perfectly."""
 _LEAST_INFORMATION = 1e-6
 """Less occurs only at the steepest slopes, where it is mostly rounding error."""
@@ -63,12 +63,14 @@ def compute_mean(values: Array) -> Statistic:
     return Statistic(float(values.mean()), (values - values.mean()) / len(values))
 
 
-def compute_ratio(above: Array, below: Array) -> Statistic:
+def compute_ratio(numerators: Array, denominators: Array) -> Statistic:
     """Return the ratio of two sums. A row's influence is the change without it (the jackknife)."""
-    if not (below.sum() > below).all():
-        return _undefined(above)
-    ratio = float(above.sum() / below.sum())
-    return Statistic(ratio, (above - ratio * below) / (below.sum() - below) * (1 - 1 / len(below)))
+    if not (denominators.sum() > denominators).all():  # without one of the rows, the denominator would not be positive
+        return _undefined(numerators)
+    ratio = float(numerators.sum() / denominators.sum())
+    return Statistic(
+        ratio, (numerators - ratio * denominators) / (denominators.sum() - denominators) * (1 - 1 / len(denominators))
+    )
 
 
 def compute_r2(predicted: Array, observed: Array) -> Statistic:
@@ -90,14 +92,15 @@ def compute_auc(scores: Array, is_event: Array) -> Statistic:
     if min(len(cases), len(controls)) < 2:
         return _undefined(scores)
 
+    # A row's placement is the share of the other class that it is correctly ordered against.
     placements = np.empty(len(scores))
     placements[is_event] = _count_below(controls, cases) / len(controls)
     placements[~is_event] = 1 - _count_below(cases, controls) / len(cases)
-    value = float(placements[is_event].mean())
+    auc = float(placements[is_event].mean())
 
-    sizes = np.where(is_event, len(cases), len(controls))
+    class_sizes = np.where(is_event, len(cases), len(controls))
     # DeLong corrects each class for its size, which replaces the correction of Statistic.estimate.
-    return Statistic(value, (placements - value) * np.sqrt((1 - 1 / len(scores)) / (sizes * (sizes - 1))))
+    return Statistic(auc, (placements - auc) * np.sqrt((1 - 1 / len(scores)) / (class_sizes * (class_sizes - 1))))
 
 
 def compute_concordance(risks: Array, times: Array, is_event: Array) -> Statistic:
@@ -138,7 +141,7 @@ def compute_logistic_slope(logits: Array, is_event: Array) -> Statistic:
     cases = logits[is_event]
     controls = logits[~is_event]
     has_overlap = len(cases) and len(controls) and cases.min() < controls.max() and controls.min() < cases.max()
-    if not has_overlap:  # then only the penalty would bound the slope
+    if not has_overlap:  # the logits separate the classes, so only the penalty would keep the slope finite
         return _undefined(logits)
 
     design = np.stack([np.ones(len(logits)), (logits - logits.mean()) / logits.std()])  # (2, N)
@@ -180,35 +183,47 @@ def compute_expected_events(risks: Array, times: Array, is_event: Array) -> Arra
 
 
 def compute_cox_slope(risks: Array, times: Array, is_event: Array) -> Statistic:
-    """Return the slope of Cox's regression on the risk.
+    """Return the calibration slope of a survival model: the coefficient of Cox's regression on its log risks.
 
     This follows van Houwelingen 2000 and Lin and Wei 1989, with Firth's penalty as in Heinze and Schemper 2001.
+
+    Args:
+        risks: The predicted log hazard ratio of each row.
+        times: The time to the event or to censoring.
+        is_event: Whether the row's time ends with the event.
     """
     if not np.ptp(risks):
         return _undefined(risks)
-    sets = _RiskSets(times, is_event)
-    inputs = (risks - risks.mean()) / risks.std()
+    risk_sets = _RiskSets(times, is_event)
+    standardised_risks = (risks - risks.mean()) / risks.std()
 
     def average(values: Array, slope: float) -> Array:
-        hazards = special.softmax(slope * inputs) + np.finfo(float).tiny
-        return np.asarray(sets.sum_at_risk(hazards * values) / sets.sum_at_risk(hazards))
+        hazards = special.softmax(slope * standardised_risks) + np.finfo(float).tiny
+        return np.asarray(risk_sets.sum_at_risk(hazards * values) / risk_sets.sum_at_risk(hazards))
 
     def compute_score(slope: float) -> float:
-        mean, square, cube = (average(inputs**power, slope)[is_event] for power in (1, 2, 3))
+        mean, square, cube = (average(standardised_risks**power, slope)[is_event] for power in (1, 2, 3))
         information = max((square - mean**2).sum(), _LEAST_INFORMATION)
         penalty = (cube - 3 * mean * square + 2 * mean**3).sum() / information / 2
-        return float((inputs[is_event] - mean).sum() + penalty)
+        return float((standardised_risks[is_event] - mean).sum() + penalty)
 
-    if not compute_score(-_STEEPEST) > 0 > compute_score(_STEEPEST):
+    # The slope is the root of the penalised score, which must change its sign within the allowed range.
+    if not compute_score(-_MAX_SLOPE) > 0 > compute_score(_MAX_SLOPE):
         return _undefined(risks)
-    slope = optimize.brentq(compute_score, -_STEEPEST, _STEEPEST)
+    slope = optimize.brentq(compute_score, -_MAX_SLOPE, _MAX_SLOPE)
 
-    means = average(inputs, slope)
-    variances = is_event * (average(inputs**2, slope) - means**2)
-    hazards = special.softmax(slope * inputs)
-    first, second, third = (hazards * sets.sum_events(means**power / sets.sum_at_risk(hazards)) for power in range(3))
-    residuals = is_event * (inputs - means) - (inputs * first - second)
+    # A row's influence is its score residual, divided by the information. The three sums run over the events up to
+    # the row's time, and weight its share of each event's hazard by the powers 0, 1 and 2 of the risk set's mean.
+    means = average(standardised_risks, slope)
+    variances = is_event * (average(standardised_risks**2, slope) - means**2)
+    hazards = special.softmax(slope * standardised_risks)
+    hazard_sum, mean_sum, squared_mean_sum = (
+        hazards * risk_sets.sum_events(means**power / risk_sets.sum_at_risk(hazards)) for power in range(3)
+    )
+    residuals = is_event * (standardised_risks - means) - (standardised_risks * hazard_sum - mean_sum)
 
     # As in HC3, a row's own part of the information is left out. Otherwise small sites get too narrow intervals.
-    information = variances.sum() - (inputs**2 * first - 2 * inputs * second + third)
+    information = variances.sum() - (
+        standardised_risks**2 * hazard_sum - 2 * standardised_risks * mean_sum + squared_mean_sum
+    )
     return Statistic(float(slope / risks.std()), residuals / information / risks.std())

@@ -192,8 +192,11 @@ class Performance(_Fields):
 
     @model_validator(mode="after")
     def _validate(self) -> Self:
-        known = METRICS[self.kind]
-        _require(known[0] in self.metrics and set(self.metrics) <= set(known), "the metrics must fit the outcome")
+        allowed_metrics = METRICS[self.kind]
+        _require(
+            allowed_metrics[0] in self.metrics and set(self.metrics) <= set(allowed_metrics),
+            "the metrics must fit the outcome",
+        )
         _require((self.events or 0) <= self.patients, "events must not outnumber patients")
         for name, metric in self.metrics.items():
             low, high = _RANGES.get(name, (-LARGEST, LARGEST))
@@ -230,6 +233,7 @@ class SiteFigures(_Fields):
 
     @model_validator(mode="after")
     def _validate(self) -> Self:
+        """Check that the flow, table 1 and the metrics describe the same patients, and stay within the size limits."""
         flow = self.flow
         patients = flow.patients or 0
         _require(all((part or 0) <= patients for part in (flow.train, flow.validation, flow.test)), "parts must fit")
@@ -239,12 +243,16 @@ class SiteFigures(_Fields):
         _require(len({column.name for column in self.columns}) == len(self.columns), "columns must differ")
         for column in filter(None, (self.outcome, *self.columns)):
             counts = [cell.count for cell in column.cells]
-            rest = patients - sum(filter(None, counts))
-            _require(patients > 0 and (rest > 0 if None in counts else rest == 0), "cells must add up to the patients")
+            # The patients that the shown cells leave over must be in hidden cells.
+            num_not_shown = patients - sum(filter(None, counts))
+            _require(
+                patients > 0 and (num_not_shown > 0 if None in counts else num_not_shown == 0),
+                "cells must add up to the patients",
+            )
 
         _require(not self.expected_events or 0 <= self.expected_events.value <= patients, "expected events must fit")
-        measured = flow.count_measured(self.rows)
-        _require(self.performance is None or self.performance.patients == measured, "the flow must fit the metrics")
+        num_measured = flow.count_measured(self.rows)
+        _require(self.performance is None or self.performance.patients == num_measured, "the flow must fit the metrics")
         return self
 
 

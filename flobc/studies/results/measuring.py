@@ -48,7 +48,7 @@ from flobc.studies.results.figures import (
     shorten_name,
 )
 
-_CHEAP_WEIGHTS = 20_000
+_MAX_CHEAP_WEIGHTS = 20_000
 """The default model of a table with up to some hundred inputs has fewer, and trains alone in seconds."""
 _USUAL_METRICS = ("accuracy", "roc_auc", "r2", "concordance_index")
 """The metrics of the outcome's kind supersede a chain's metric with one of these names."""
@@ -81,7 +81,7 @@ def is_cheap_alone(model: ModelSpec) -> bool:
     """Return whether a site also trains alone without being asked. Convolutions are slow even with few weights."""
     is_dense = all(len(tensor.shape) <= 2 for tensor in model.tensors)
     weights = sum(int(np.prod(tensor.shape)) for tensor in model.tensors if tensor.dtype != "uint8")
-    return is_dense and weights <= _CHEAP_WEIGHTS
+    return is_dense and weights <= _MAX_CHEAP_WEIGHTS
 
 
 def describe_site(options: TaskUri, directory: Path, min_patients: int) -> SiteFigures:
@@ -119,10 +119,10 @@ def measure_site(
     data = SiteData(splits, *read_origin(task))
     train, validation, test = data.parts
 
-    own = None
+    local_model = None
     if alone is not None and vector is not None and rows == "test" and len(train) and len(test):
-        own = train_alone(task, alone.first, train, validation, alone.rounds)
-    return data.measure(task, vector, rows, min_patients, own)
+        local_model = train_alone(task, alone.first, train, validation, alone.rounds)
+    return data.measure(task, vector, rows, min_patients, local_model)
 
 
 def measure_script(
@@ -145,23 +145,23 @@ def measure_script(
 
     metric = metric or LOSS
     evaluation, value = evaluate_with_metric(task, vector, validation, metric.name)
-    count = evaluation.examples
+    num_validated = evaluation.examples
 
-    flow = Flow(patients=trained + count, train=trained, validation=count, test=0)
-    report = partial(SiteFigures, rows="validation", min_patients=min_patients, flow=flow)
-    if count < count_needed_for_mean(min_patients):
-        return report(withheld="few_patients")
+    flow = Flow(patients=trained + num_validated, train=trained, validation=num_validated, test=0)
+    build_figures = partial(SiteFigures, rows="validation", min_patients=min_patients, flow=flow)
+    if num_validated < count_needed_for_mean(min_patients):
+        return build_figures(withheld="few_patients")
     if not math.isfinite(value):
-        return report(withheld="undefined")
+        return build_figures(withheld="undefined")
 
     performance = Performance(
         kind="other",
-        patients=count,
-        metrics={"own": Metric(model=Estimate(value=value, error=0, degrees=count))},
+        patients=num_validated,
+        metrics={"own": Metric(model=Estimate(value=value, error=0, degrees=num_validated))},
         own_name=shorten_name(metric.name),
         is_higher_better=metric.higher_is_better,
     )
-    return report(performance=performance)
+    return build_figures(performance=performance)
 
 
 def read_origin(task: Task) -> tuple[Mapping[str, Any], Origin]:
@@ -209,27 +209,27 @@ class SiteData:
 
     def describe(self, rows: Rows, min_patients: int) -> SiteFigures:
         """Return the flow, and as much of table 1 as the encoding explains."""
-        table = self._cohort.first_rows
-        name = self._encoding.get("label", {}).get("name", UNNAMED_OUTCOME)
+        patient_table = self._cohort.first_rows
+        outcome_name = self._encoding.get("label", {}).get("name", UNNAMED_OUTCOME)
 
         outcome = None
         labels = None
         if classes := list_classes(self._encoding):
             labels = np.concatenate([part.labels for part in self.parts])
             persons = np.concatenate(self._cohort.persons)
-            outcome = describe_classes(name, classes, labels, persons) if labels.ndim == 1 else None
+            outcome = describe_classes(outcome_name, classes, labels, persons) if labels.ndim == 1 else None
         elif has_time(self._encoding):
             labels = np.concatenate([part.labels[:, 1] for part in self.parts]).astype(np.int64)
-            outcome = describe_classes(name, SURVIVAL_CLASSES, labels, np.concatenate(self._cohort.persons))
-        elif table is not None:
-            outcome = describe_column(self._schema.label.column, table, min_patients)
+            outcome = describe_classes(outcome_name, SURVIVAL_CLASSES, labels, np.concatenate(self._cohort.persons))
+        elif patient_table is not None:
+            outcome = describe_column(self._schema.label.column, patient_table, min_patients)
 
         figures = SiteFigures(rows=rows, min_patients=min_patients, flow=self._cohort.count_flow(), outcome=outcome)
-        if table is None:
+        if patient_table is None:
             return figures
 
-        columns, omitted = describe_columns(table, self._schema, min_patients)
-        figures = figures.model_copy(update={"columns": tuple(columns), "omitted_columns": omitted})
+        columns, num_omitted = describe_columns(patient_table, self._schema, min_patients)
+        figures = figures.model_copy(update={"columns": tuple(columns), "omitted_columns": num_omitted})
         return self._cohort.add_sketches(figures, self._schema, labels)
 
     @cached_property
@@ -238,7 +238,7 @@ class SiteData:
         return read_encoding(self._encoding, "The task")
 
     @cached_property
-    def _discrete(self) -> DiscreteInputs | None:
+    def _discrete_inputs(self) -> DiscreteInputs | None:
         """None unless the model reads the columns of a table."""
         if self._cohort.first_rows is None or self._schema.text is not None:
             return None
@@ -247,9 +247,17 @@ class SiteData:
     def measure(
         self, task: Task, vector: Vector | None, rows: Rows, min_patients: int, alone: Vector | None = None
     ) -> SiteFigures:
-        """Like :func:`measure_site`, but ``alone`` is the model that the site has trained by itself."""
-        described = self.describe(rows, min_patients)
-        fields = dict(described)
+        """Return the flow, table 1, and the performance of a model or the reason why it is withheld.
+
+        Args:
+            task: The study's task.
+            vector: The model, (D,), or None to describe only the data.
+            rows: The rows on which to measure the model.
+            min_patients: The site's threshold.
+            alone: The model that the site has trained on its own data alone, for comparison, or None.
+        """
+        description = self.describe(rows, min_patients)
+        fields = dict(description)
         if not self._encoding:
             model = task.initial_vector(0) if vector is None else vector
             fields["outcome"] = self._describe_outcome(task, model, min_patients)
@@ -262,7 +270,7 @@ class SiteData:
                 fields["withheld"] = result
             if result == "few_events" and rows == "all":
                 fields["expected_events"] = self._expect_events(task, vector)
-        return type(described)(**fields)
+        return type(description)(**fields)  # a table's statistics have a subclass with sketches
 
     def count_sample(self, task: Task, vector: Vector, rows: Indices) -> tuple[int, tuple[int, ...]]:
         """Return the patients in these validation rows, and those of each class, if any.
@@ -272,20 +280,24 @@ class SiteData:
             vector: The model for these predictions, (D,).
             rows: The places of the sample among the validation examples, (N,).
         """
-        sample = self.parts[1][rows]
-        persons = self._cohort.persons[1][rows]
+        validation_index = 1
+        sample = self.parts[validation_index][rows]
+        persons = self._cohort.persons[validation_index][rows]
 
         labels = sample.labels if list_classes(self._encoding) else None
         if has_time(self._encoding):
-            labels = sample.labels[:, 1]
+            labels = sample.labels[:, 1]  # a survival label is the time, and then whether there was an event
         if not self._encoding and (outcomes := self._predict(task, vector, [sample])) and outcomes.kind != "number":
             labels = outcomes.observed[:, 1] if outcomes.kind == "survival" else outcomes.observed
 
-        classes = count_classes(labels, persons, 0) if labels is not None and labels.ndim == 1 else []
-        return count_persons(persons), tuple(filter(None, classes))
+        class_counts = count_classes(labels, persons, classes=0) if labels is not None and labels.ndim == 1 else []
+        return count_persons(persons), tuple(filter(None, class_counts))
 
     def _describe_outcome(self, task: Task, vector: Vector, min_patients: int) -> Characteristic | None:
-        """Describe the outcome of a task with code. Only its predictions say what its labels mean."""
+        """Return table 1's entry for the outcome of a task with code, or None if the task gives no predictions.
+
+        Such a task has no schema, so only its predictions tell whether its labels are classes, numbers or times.
+        """
         outcomes = self._predict(task, vector, self.parts)
         if outcomes is None:
             return None
@@ -294,31 +306,38 @@ class SiteData:
         if outcomes.kind == "survival":
             return describe_classes(UNNAMED_OUTCOME, SURVIVAL_CLASSES, outcomes.observed[:, 1], persons)
         if outcomes.kind == "number":
-            firsts = np.unique(persons, return_index=True)[1]
-            return describe_numbers(UNNAMED_OUTCOME, outcomes.observed[firsts], min_patients)
+            first_row_of_patient = np.unique(persons, return_index=True)[1]
+            return describe_numbers(UNNAMED_OUTCOME, outcomes.observed[first_row_of_patient], min_patients)
         classes = [str(number) for number in range(outcomes.predicted.shape[1])]
         return describe_classes(UNNAMED_OUTCOME, classes, outcomes.observed, persons)
 
     def _predict(self, task: Task, vector: Vector, parts: Sequence[Examples]) -> Outcomes | None:
-        """Return the predictions for all parts, with numbers in the outcome's own unit."""
+        """Return the predicted and observed outcomes of all ``parts``, or None if the task gives no predictions.
+
+        Numeric outcomes are in their original unit.
+        """
         if not has_capability(task, PredictingTask):
             return None
 
-        by_part: list[Outcomes] = []
-        for part in filter(len, reversed(parts)):  # the smallest first, because it may show that there are none
+        outcomes_by_part: list[Outcomes] = []
+        # Begin with the test part, which is usually the smallest, in case the task turns out to give no predictions.
+        for part in filter(len, reversed(parts)):
             outcomes = task.predict_outcomes(vector, part)
             if outcomes is None:
                 return None
-            by_part.insert(0, outcomes)
-        if not by_part:
+            outcomes_by_part.insert(0, outcomes)
+        if not outcomes_by_part:
             return None
 
-        kind = by_part[0].kind
-        predicted = np.concatenate([each.predicted for each in by_part]).astype(float)
-        observed = np.concatenate([each.observed for each in by_part]).astype(int if kind == "classes" else float)
+        kind = outcomes_by_part[0].kind
+        predicted = np.concatenate([part_outcomes.predicted for part_outcomes in outcomes_by_part]).astype(float)
+        observed = np.concatenate([part_outcomes.observed for part_outcomes in outcomes_by_part]).astype(
+            int if kind == "classes" else float
+        )
         if kind != "number":
             return Outcomes(kind, predicted, observed)
 
+        # Undo the standardisation of a numeric outcome.
         label = self._encoding.get("label", {})
         mean, scale = self._encoding.get("target", (label.get("mean", 0.0), label.get("scale", 1.0)))
         return Outcomes(kind, mean + scale * predicted, mean + scale * observed)
@@ -332,50 +351,58 @@ class SiteData:
     def _measure_performance(
         self, task: Task, vector: Vector, rows: Rows, min_patients: int, alone: Vector | None
     ) -> Performance | Withheld:
-        """Return the metrics of the outcome's kind and the task's own metric, as far as they exist."""
+        """Return a model's performance, or the reason why it must be withheld.
+
+        It has the standard metrics for the kind of outcome, if the task gives predictions. It also has the task's own
+        metric, unless a standard one supersedes it. ``alone`` is the site's own model for comparison, or None.
+        """
         from flobc.studies.results.performance import LOSS, OwnMetric, measure_outcomes  # noqa: PLC0415 - scipy loads slowly
 
-        measured = slice(2 if rows == "test" else 0, None)
-        parts = list(filter(len, self.parts[measured]))
-        persons = np.concatenate(self._cohort.persons[measured])
+        # The parts are training, validation and test. Measure only the last, or all of them.
+        measured_parts = slice(2 if rows == "test" else 0, None)
+        parts = list(filter(len, self.parts[measured_parts]))
+        persons = np.concatenate(self._cohort.persons[measured_parts])
         if count_persons(persons) < min_patients:
             return "few_patients"
 
         chain_metric = get_chain_metric(task)
         outcomes = self._predict(task, vector, parts)
-        standard: Performance | Withheld
+        standard_performance: Performance | Withheld
         fields: dict[str, Any]
         if outcomes is None:
-            standard = "undefined"
+            standard_performance = "undefined"
             fields = {"kind": "other", "patients": count_persons(persons), "metrics": {}}
-            candidates = [chain_metric, LOSS] if chain_metric else [LOSS]
+            own_metric_candidates = [chain_metric, LOSS] if chain_metric else [LOSS]
         elif self._reveals_inputs(task, vector, outcomes, min_patients):
             return "few_alike"
         else:
             alone_outcomes = None if alone is None else self._predict(task, alone, parts)
-            standard = measure_outcomes(outcomes, persons, min_patients, alone_outcomes)
-            if not isinstance(standard, Performance) or standard.is_winsorised:  # an own metric cannot be winsorised
-                return standard
-            fields = dict(standard)
-            candidates = [chain_metric] if chain_metric and chain_metric.name not in _USUAL_METRICS else []
-        if not candidates:
-            return standard
+            standard_performance = measure_outcomes(outcomes, persons, min_patients, alone_outcomes)
+            if (
+                not isinstance(standard_performance, Performance) or standard_performance.is_winsorised
+            ):  # an own metric cannot be winsorised
+                return standard_performance
+            fields = dict(standard_performance)
+            own_metric_candidates = [chain_metric] if chain_metric and chain_metric.name not in _USUAL_METRICS else []
+        if not own_metric_candidates:
+            return standard_performance
 
+        # Add the first candidate for the task's own metric that the examples define.
         examples = parts[0] if len(parts) == 1 else concatenate(parts)
         with_chance = not outcomes and self._encoding.get("format") != CHATS  # answers cannot be shuffled by position
-        for candidate in candidates:
+        for candidate in own_metric_candidates:
             metric = OwnMetric(task, candidate.name, examples, persons).measure(vector, alone, with_chance=with_chance)
             if metric is not None:
                 fields["metrics"] = {**fields["metrics"], "own": metric}
                 fields["own_name"] = shorten_name(candidate.name)
                 fields["is_higher_better"] = candidate.higher_is_better
                 return Performance(**fields)
-        return standard
+        return standard_performance
 
     def _reveals_inputs(self, task: Task, vector: Vector, outcomes: Outcomes, min_patients: int) -> bool:
         """Return whether the metrics would be equations for a small table of discrete inputs (RESULTS-15)."""
-        if self._discrete is None:
+        if self._discrete_inputs is None:
             return False
-        return self._discrete.are_solvable(
+        return self._discrete_inputs.are_solvable(
             outcomes, lambda examples: self._predict(task, vector, [examples]), min_patients
         )

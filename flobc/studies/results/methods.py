@@ -19,24 +19,24 @@ from flobc.protocol.params import PICO
 from flobc.protocol.update_protection import MASKED, get_protection
 from flobc.text.formatting import show_count
 
-_MODELS = {
+_MODEL_NAMES = {
     "": "a neural network",
     "mlp": "a multilayer perceptron",
     "linear": "a generalised linear model",
     "cnn": "a convolutional network",
     "resnet18": "a ResNet-18",
 }
-_SCORINGS = {
+_SCORING_SENTENCES = {
     "joint": "Validators judged the updates together, by how far training on their own validation rows continued them.",
     "alone": "Validators judged each update separately on their own validation rows.",
     "none": "Validators checked only that the updates were well formed.",
 }
-_MASKING = (
+_MASKING_SENTENCE = (
     "Updates were protected by secure aggregation (double masking; Bonawitz and others, 2017), so that only sums of at "
     "least {} were revealed. The first round only exchanged keys. Validators measured each round's model on their own "
     "validation rows, and judged no single update."
 )
-_RULES = {
+_AGGREGATION_NAMES = {
     "weighted_mean": "a weighted mean",
     "median": "the coordinate-wise median",
     "trimmed_mean": "a coordinate-wise trimmed mean",
@@ -52,13 +52,17 @@ _SERVER_OPTIMIZERS = {
     "yogi": "with FedYogi",
 }
 _OPTIMIZERS = {"sgd": "stochastic gradient descent", "adam": "Adam", "adamw": "AdamW"}
-_COX = "Its loss was Cox's partial likelihood within each batch of a trainer, with Breslow's method for ties."
-_LIMITS = (
+_COX_LOSS_SENTENCE = (
+    "Its loss was Cox's partial likelihood within each batch of a trainer, with Breslow's method for ties."
+)
+_DETECTION_LIMITS_SENTENCE = (
     "Unless the schema gave a number for it, a result below a positive limit of detection counted as half the limit, "
     "and a result beyond any other limit as that limit."
 )
-_NO_INFERENCE = "The model was built for prediction; no odds ratio, hazard ratio or test of a predictor was computed."
-_OPTIONS = {
+_NO_INFERENCE_SENTENCE = (
+    "The model was built for prediction; no odds ratio, hazard ratio or test of a predictor was computed."
+)
+_OPTION_SENTENCES = {
     "group_by": "Rows with the same {} counted as one patient.",
     "class_weight": "Classes were weighted in the loss ({}), which shifts the predicted risks.",
     "start_from": "The study started from an earlier model.",
@@ -77,7 +81,7 @@ def describe_task(genesis: Genesis, schema: TableEncoding | None, *, has_model: 
     if label:
         sentences.append(f"The outcome was the column “{label}”.")
     if schema:
-        sentences += _describe_dictionary(schema)
+        sentences += _describe_schema(schema)
 
     if task.has_chats:
         sentences.append("Each chat counted as one patient, and its answers were the outcome.")
@@ -89,13 +93,14 @@ def describe_task(genesis: Genesis, schema: TableEncoding | None, *, has_model: 
         sentences += _describe_model(genesis, task.model, is_survival=schema is not None and schema.time is not None)
     if task.drop:
         sentences.append(f"These columns were not used: {', '.join(task.drop)}.")
-    for option, template in _OPTIONS.items():
+    for option, template in _OPTION_SENTENCES.items():
         if value := getattr(task, option):
             sentences.append(template.format(value))
     return tuple(sentences)
 
 
 def _describe_code(genesis: Genesis, *, has_model: bool) -> tuple[str, ...]:
+    """Return the methods' sentences about a task with code, of which only the digest and the model's size are known."""
     digest = f" (digest {genesis.code.hex()[:16]})" if genesis.code else ""
     sentences = [
         f"The code of the task {genesis.task}{digest} defined the patients and the outcome.",
@@ -106,15 +111,16 @@ def _describe_code(genesis: Genesis, *, has_model: bool) -> tuple[str, ...]:
     return tuple(sentences)
 
 
-def _describe_model(genesis: Genesis, name: str, *, is_survival: bool) -> list[str]:
-    model = _MODELS.get(name, f"the pretrained {name}")
-    if is_survival and name != "mlp":
+def _describe_model(genesis: Genesis, model_name: str, *, is_survival: bool) -> list[str]:
+    """Return the methods' sentences about a no-code task's model. An empty ``model_name`` is the default network."""
+    model = _MODEL_NAMES.get(model_name, f"the pretrained {model_name}")
+    if is_survival and model_name != "mlp":
         model = "a Cox proportional hazards model"
 
     sentences = [f"The model was {model} with {_show_parameters(genesis)}."]
     if is_survival:
-        sentences.append(_COX)
-    if name in ("", "mlp"):
+        sentences.append(_COX_LOSS_SENTENCE)
+    if model_name in ("", "mlp"):
         sentences += _describe_layers(genesis)
     return sentences
 
@@ -123,45 +129,61 @@ def _show_parameters(genesis: Genesis) -> str:
     return f"{genesis.model.count('train'):,} trained parameters"
 
 
-def _describe_dictionary(schema: TableEncoding) -> list[str]:
+def _describe_schema(schema: TableEncoding) -> list[str]:
+    """Return the methods' sentences about how the table was read: its event, time column, codes and limits."""
     label = schema.label
-    sentences = [f"The event was “{label.classes[-1]}”."] if label.event or len(label.classes) == 2 else []
+    sentences = []
+
+    # An outcome has an event if the researcher has named one, or if it has two classes. It is always the last class.
+    if label.event or len(label.classes) == 2:
+        event_class = label.classes[-1]
+        sentences.append(f"The event was “{event_class}”.")
     if schema.time is not None:
         sentences.append(f"The column “{schema.time.name}” gave the time to the event, or else to censoring.")
     if codes := schema.describe_codes():
         sentences.append(f"Codes were read as follows: {codes}.")
+
+    # Any numeric column may hold results beyond a limit of detection, such as "<5".
     if any(column.kind in ("number", "time") for column in (label.column, *schema.columns)):
-        sentences.append(_LIMITS)
+        sentences.append(_DETECTION_LIMITS_SENTENCE)
     return sentences
 
 
 def _describe_layers(genesis: Genesis) -> list[str]:
-    shapes = [each.shape for each in genesis.model.tensors if each.kind == "train" and len(each.shape) > 1]
+    """Return a sentence with the widths of a multilayer perceptron's layers, or no sentence for any other model."""
+    shapes = [tensor.shape for tensor in genesis.model.tensors if tensor.kind == "train" and len(tensor.shape) > 1]
     # The default image model has convolutions, which a list of widths does not describe.
     if len(shapes) < 2 or any(len(shape) != 2 for shape in shapes):
         return []
 
-    hidden = " and ".join(str(shape[0]) for shape in shapes[:-1])
+    # A layer's weights have the shape (outputs, inputs).
+    hidden_widths = " and ".join(str(shape[0]) for shape in shapes[:-1])
     return [
-        f"It had {show_count(shapes[0][1], 'input')}, {show_count(len(shapes) - 1, 'hidden layer')} of {hidden} "
+        f"It had {show_count(shapes[0][1], 'input')}, {show_count(len(shapes) - 1, 'hidden layer')} of {hidden_widths} "
         f"units (ReLU), and {show_count(shapes[-1][0], 'output')}."
     ]
 
 
 def describe_inputs(schema: TableEncoding | None, scaling: str = "") -> list[str]:
-    """Return how a table's columns became the model's inputs. ``scaling`` says where the schema's means are from."""
+    """Return the methods' sentences about how a table's columns became the model's inputs.
+
+    Args:
+        schema: The table's schema. With None, there are no sentences.
+        scaling: A sentence that says where the schema's means come from, or an empty text.
+    """
     columns = schema.columns if schema else ()
     predictors = [f"“{column.name}” ({column.kind})" for column in columns if column.width or column.kind == "text"]
-    sentences = [f"The predictors were {', '.join(predictors)}.", _NO_INFERENCE] if predictors else []
+    sentences = [f"The predictors were {', '.join(predictors)}.", _NO_INFERENCE_SENTENCE] if predictors else []
 
-    numbers = [column for column in columns if column.kind in ("number", "date")]
-    if numbers:
+    numeric_columns = [column for column in columns if column.kind in ("number", "date")]
+    if numeric_columns:
         sentences.append("Numbers were standardised, and cut at ten standard deviations.")
         if scaling:
             sentences.append(scaling)
-        marked = sum(bool(column.gaps) for column in numbers)
-        indicator = f"and marked by an indicator in {marked} of {show_count(len(numbers), 'numeric column')}"
-        treatment = indicator if marked else "without an indicator"
+        num_with_indicator = sum(bool(column.gaps) for column in numeric_columns)
+        total = show_count(len(numeric_columns), "numeric column")
+        indicator = f"and marked by an indicator in {num_with_indicator} of {total}"
+        treatment = indicator if num_with_indicator else "without an indicator"
         sentences.append(f"A missing number was replaced by the mean, {treatment}.")
 
     if any(column.kind == "date" for column in columns):
@@ -196,15 +218,17 @@ def describe_training(
     ]
 
     def count_rounds_with(reason: Reason) -> int:
-        return sum(any(item.reason is reason for item in block.body.decisions) for block in blocks)
+        return sum(any(decision.reason is reason for decision in block.body.decisions) for block in blocks)
 
-    if few := count_rounds_with(Reason.TOO_FEW):
+    if num_short_rounds := count_rounds_with(Reason.TOO_FEW):
         sentences.append(
-            f"The model took no step in {show_count(few, 'round')}, because fewer updates than the agreed minimum "
-            "were usable."
+            f"The model took no step in {show_count(num_short_rounds, 'round')}, because fewer updates than the "
+            "agreed minimum were usable."
         )
-    if masked := count_rounds_with(Reason.NOT_UNMASKED):
-        sentences.append(f"The model took no step in {show_count(masked, 'round')}, whose sum could not be unmasked.")
+    if num_masked_rounds := count_rounds_with(Reason.NOT_UNMASKED):
+        sentences.append(
+            f"The model took no step in {show_count(num_masked_rounds, 'round')}, whose sum could not be unmasked."
+        )
     if len(blocks) < reader.height:
         sentences.append(f"Who took part is known for only {show_count(len(blocks), 'round')}; the others were pruned.")
 
@@ -223,14 +247,14 @@ def describe_split(genesis: Genesis, schema: TableEncoding | None) -> list[str]:
         return ["The task divided the examples into training, validation and test sets."]
 
     task = parse_data_name(rest)
-    how = "at random within each class" if schema and schema.label.classes else "at random, stratified by outcome,"
+    method = "at random within each class" if schema and schema.label.classes else "at random, stratified by outcome,"
     if column := task.split_by or (schema and schema.split_by):
-        how = f"in the order of “{column}”, oldest first,"
+        method = f"in the order of “{column}”, oldest first,"
     unit = "Patients" if task.group_by or (schema and schema.group_by) else "Rows"
 
-    # No signed record has the names of a site's files.
+    # The second sentence is always included, because no signed record says whether a site had such files.
     return [
-        f"{unit} were divided {how} into training (60 %), validation (20 %) and test sets (20 %).",
+        f"{unit} were divided {method} into training (60 %), validation (20 %) and test sets (20 %).",
         "Any validation or test set that came in its own files was kept.",
     ]
 
@@ -245,21 +269,25 @@ def describe_last_settings(reader: ChainReader) -> list[str]:
 
 
 def describe_settings(configuration: Configuration | Genesis) -> list[str]:
-    """Return the training settings and the privacy terms."""
+    """Return the methods' sentences about local training, scoring, aggregation and differential privacy."""
     params = configuration.params
     training = decode_train_settings(configuration.training)
 
-    length = show_count(training.steps, "step") if training.steps else show_count(training.epochs or 1, "epoch")
-    how = "with the optimizer and schedule of the study's own code"
+    training_length = (
+        show_count(training.steps, "step") if training.steps else show_count(training.epochs or 1, "epoch")
+    )
+    optimizer_text = "with the optimizer and schedule of the study's own code"
     if training.optimizer != OWN_OPTIMIZER:
         batches = "" if params.privacy.noise else f", batches of {training.batch_size}"
-        how = f"{_OPTIMIZERS[training.optimizer]}, learning rate {training.learning_rate:g}, "
-        how += f"{training.schedule} schedule{batches}"
+        optimizer_text = f"{_OPTIMIZERS[training.optimizer]}, learning rate {training.learning_rate:g}, "
+        optimizer_text += f"{training.schedule} schedule{batches}"
 
     is_masked = get_protection(params) is MASKED
-    scoring = _MASKING.format(params.sync.min_updates) if is_masked else _SCORINGS[params.scoring.mode]
-    rule = _RULES.get(params.aggregation.rule, f"the rule “{params.aggregation.rule}”")
-    step = _SERVER_OPTIMIZERS.get(params.optimizer.name, f"with “{params.optimizer.name}”")
+    scoring = (
+        _MASKING_SENTENCE.format(params.sync.min_updates) if is_masked else _SCORING_SENTENCES[params.scoring.mode]
+    )
+    rule = _AGGREGATION_NAMES.get(params.aggregation.rule, f"the rule “{params.aggregation.rule}”")
+    server_step = _SERVER_OPTIMIZERS.get(params.optimizer.name, f"with “{params.optimizer.name}”")
 
     privacy = "Training had no differential privacy."
     if params.privacy.noise:
@@ -271,9 +299,9 @@ def describe_settings(configuration: Configuration | Genesis) -> list[str]:
         )
 
     return [
-        f"In a round, each site trained for {length} ({how}).",
+        f"In a round, each site trained for {training_length} ({optimizer_text}).",
         scoring,
-        f"The accepted updates were combined by {rule} and applied {step}, and a quorum of validators certified "
+        f"The accepted updates were combined by {rule} and applied {server_step}, and a quorum of validators certified "
         "each round.",
         privacy,
     ]

@@ -87,16 +87,17 @@ def assign_buckets(table: Table, persons: Indices) -> Indices:
         table: All rows, with all columns.
         persons: The person of each row, (N,), numbered from 0 without gaps.
     """
-    contents: defaultdict[int, int] = defaultdict(int)
+    content_hashes: defaultdict[int, int] = defaultdict(int)
     rows = zip(*(table.columns[name] for name in sorted(table.columns)), strict=True)
     for person, row in zip(persons.tolist(), rows, strict=True):
-        contents[person] += _hash("\0".join(row))
+        content_hashes[person] += _hash("\0".join(row))
 
-    buckets = np.empty(len(contents), dtype=np.int64)
+    buckets = np.empty(len(content_hashes), dtype=np.int64)
     copies: Counter[int] = Counter()
-    for person, content in contents.items():
-        copies[content] += 1  # or many persons with equal rows would look like one
-        buckets[person] = _hash(f"{content} {copies[content]}") % BUCKETS
+    for person, content_hash in content_hashes.items():
+        # Number the persons with equal rows, or they would all share a bucket and look like one person.
+        copies[content_hash] += 1
+        buckets[person] = _hash(f"{content_hash} {copies[content_hash]}") % BUCKETS
     return buckets
 
 
@@ -110,22 +111,27 @@ def sketch_sets(buckets: Indices, sets: Indices, count: int) -> str:
 
 
 def discloses_few(earlier: Sketches, new: Sketches, min_patients: int) -> bool:
-    """Return whether the ``new`` counts let a reader derive one of few patients that ``earlier`` alone do not.
+    """Return whether the ``new`` counts let a reader derive a count of few patients, which ``earlier`` alone do not.
+
+    A reader can derive every vector in the span of the sketches. So this searches for fewer than ``min_patients``
+    buckets that hold more independent vectors of the span with the new sketches than without them.
 
     >>> first = np.arange(BUCKETS) < np.array([[100], [103], [105]])
     >>> discloses_few(first[:1], first[1:2], 5), discloses_few(first[:1], first[2:], 5)
     (True, False)
     """
-    before = _find_basis(earlier)
-    after = _find_basis(np.concatenate([earlier, new]))
-    leverage = (after**2).sum(1)
-    gain = leverage - (before**2).sum(1)
+    earlier_basis = _find_basis(earlier)
+    joint_basis = _find_basis(np.concatenate([earlier, new]))
+    leverage = (joint_basis**2).sum(1)
+    gain = leverage - (earlier_basis**2).sum(1)
 
-    # The leverages of a vector's buckets add up to at least 1.
-    starts = np.flatnonzero((leverage * (min_patients - 1) > 1 - _ZERO) & (gain > _ZERO))
-    for start in starts[np.argsort(-gain[starts])][:_MOST_STARTS]:
-        buckets = _grow_support(after, start, min_patients - 1)
-        if _count_within(after, buckets) > _count_within(before, buckets):
+    # A bucket's leverage is the squared length of its unit vector's projection on the span. If the span has a vector
+    # that is 0 outside a few buckets, their leverages add up to at least 1. So one of them has at least
+    # 1 / (min_patients - 1). Search from each such bucket whose leverage the new counts have raised.
+    start_buckets = np.flatnonzero((leverage * (min_patients - 1) > 1 - _ZERO) & (gain > _ZERO))
+    for start in start_buckets[np.argsort(-gain[start_buckets])][:_MOST_STARTS]:
+        buckets = _grow_support(joint_basis, start, min_patients - 1)
+        if _count_within(joint_basis, buckets) > _count_within(earlier_basis, buckets):
             return True
     return False
 
@@ -141,27 +147,28 @@ def _count_within(basis: npt.NDArray[np.float64], buckets: list[int]) -> int:
     return int((np.linalg.svd(basis[buckets], compute_uv=False) > 1 - _ZERO).sum())
 
 
-def _grow_support(basis: npt.NDArray[np.float64], start: int, most: int) -> list[int]:
-    """Return ``start`` and the buckets, ``most`` in all, with which it comes closest to a vector of the span.
+def _grow_support(basis: npt.NDArray[np.float64], start_bucket: int, max_buckets: int) -> list[int]:
+    """Return up to ``max_buckets`` buckets, from ``start_bucket`` on, that come closest to holding a vector of a span.
 
-    This is orthogonal least squares (Chen, Billings and Luo 1989), on what the span leaves of each bucket.
+    A bucket's residual is the part of its unit vector outside the span of ``basis``. Each step adds the bucket that
+    shrinks the first bucket's residual most: orthogonal least squares (Chen, Billings and Luo 1989).
     """
 
     def find_residual(bucket: int) -> npt.NDArray[np.float64]:
         return np.asarray((np.arange(BUCKETS) == bucket) - basis @ basis[bucket])
 
-    buckets = [start]
-    while len(buckets) < most:
-        residual = find_residual(start)
-        if residual[start] <= _ZERO:
+    buckets = [start_bucket]
+    while len(buckets) < max_buckets:
+        residual = find_residual(start_bucket)
+        if residual[start_bucket] <= _ZERO:
             break
 
         scores = residual**2 / np.maximum(1 - (basis**2).sum(1), _ZERO)
-        scores[start] = 0
+        scores[start_bucket] = 0
         if scores.max() <= _ZERO:
             break
 
         buckets.append(int(scores.argmax()))
-        added = find_residual(buckets[-1])
-        basis = np.column_stack([basis, added / np.linalg.norm(added)])
+        added_residual = find_residual(buckets[-1])
+        basis = np.column_stack([basis, added_residual / np.linalg.norm(added_residual)])
     return buckets

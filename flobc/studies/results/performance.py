@@ -40,7 +40,7 @@ _MOST_RESAMPLES = 100
 """Student's t allows for the number of resamples: 20 widen an interval by 7 %, and 100 by 1 %."""
 _RESAMPLING_BUDGET = 10**9
 """Resamples times examples times weights. A dense model needs about a second for this."""
-_DEFINED = 0.9
+_MIN_DEFINED_SHARE = 0.9
 """If a smaller share of the resamples defines a metric, their spread is not a standard error."""
 _SAME_PREDICTION = 1e-5
 """Equal inputs at different places of a batch can give outputs that differ by this share of the largest."""
@@ -80,29 +80,33 @@ def measure_outcomes(
     if withheld := _judge_predictions(kind, outcomes, persons, min_patients):
         return withheld
 
-    limited = _limit(outcomes, persons, min_patients)
-    if kind == "number" and shows_few_patients(limited.observed, persons, min_patients):
+    winsorised = _winsorise_outcomes(outcomes, persons, min_patients)
+    if kind == "number" and shows_few_patients(winsorised.observed, persons, min_patients):
         return "few_events"
 
-    calibration = _calibrate(kind, limited)
+    calibration = _compute_calibration(kind, winsorised)
     groups = _list_groups(calibration, persons, min_patients)
-    has_events = _count_smallest_cell(calibration.observed, persons) >= min_patients
-    if kind in ("binary", "survival") and not has_events:
+    has_enough_events = _count_smallest_cell(calibration.observed, persons) >= min_patients
+    if kind in ("binary", "survival") and not has_enough_events:
         return "few_events"
 
-    of_model = _discriminate(kind, limited)
-    if has_events:
-        of_model |= calibration.statistics
-    of_alone: Statistics = {}
+    model_statistics = _compute_comparable_metrics(kind, winsorised)
+    if has_enough_events:
+        model_statistics |= calibration.statistics
+    alone_statistics: Statistics = {}
     if alone is not None and np.isfinite(alone.predicted).all() and not _reveals_class(alone, persons, min_patients):
-        of_alone = _discriminate(kind, _limit(alone, persons, min_patients))
+        alone_statistics = _compute_comparable_metrics(kind, _winsorise_outcomes(alone, persons, min_patients))
 
-    metrics = _estimate_metrics(of_model, _answer_constantly(kind, limited), of_alone, persons)
+    metrics = _estimate_metrics(
+        model_statistics, _compute_constant_metrics(kind, winsorised), alone_statistics, persons
+    )
     if METRICS[kind][0] not in metrics:
         return "undefined"
 
     events, event_class = _count_events(kind, outcomes, persons)
-    is_same = np.array_equal(limited.observed, outcomes.observed) and (limited.predicted == outcomes.predicted).all()
+    is_unchanged = (
+        np.array_equal(winsorised.observed, outcomes.observed) and (winsorised.predicted == outcomes.predicted).all()
+    )
     return Performance(
         kind=kind,
         patients=count_persons(persons),
@@ -110,24 +114,26 @@ def measure_outcomes(
         event_class=event_class,
         metrics=metrics,
         groups=groups,
-        is_winsorised=not is_same,
+        is_winsorised=not is_unchanged,
     )
 
 
 def _estimate_metrics(
-    of_model: Statistics, of_constant: Statistics, of_alone: Statistics, persons: Indices
+    model_statistics: Statistics, constant_statistics: Statistics, alone_statistics: Statistics, persons: Indices
 ) -> dict[MetricName, Metric]:
     """Return each metric that the rows define, with its differences from the constant answer and the site alone."""
 
     def subtract(name: MetricName, rival: Statistics) -> Estimate | None:
-        return (of_model[name] - rival[name]).estimate(persons) if name in rival else None
+        return (model_statistics[name] - rival[name]).estimate(persons) if name in rival else None
 
     metrics: dict[MetricName, Metric] = {}
-    for name, statistic in of_model.items():
+    for name, statistic in model_statistics.items():
         estimate = statistic.estimate(persons)
         if estimate is not None:
             metrics[name] = Metric(
-                model=estimate, minus_constant=subtract(name, of_constant), minus_alone=subtract(name, of_alone)
+                model=estimate,
+                minus_constant=subtract(name, constant_statistics),
+                minus_alone=subtract(name, alone_statistics),
             )
     return metrics
 
@@ -141,24 +147,26 @@ def estimate_expected_events(outcomes: Outcomes, persons: Indices) -> Estimate |
 
 def _judge_predictions(kind: OutcomeKind, outcomes: Outcomes, persons: Indices, min_patients: int) -> Withheld:
     """Return why the metrics of these predictions must be withheld, or an empty text."""
-    needed = count_needed_for_mean(min_patients)
-    if count_persons(persons) < needed:
+    min_for_mean = count_needed_for_mean(min_patients)
+    if count_persons(persons) < min_for_mean:
         return "few_patients"
     if _reveals_class(outcomes, persons, min_patients):
         return "few_events"
 
-    # The metrics of few different predictions amount to their table with the outcome. It must have no small count.
-    alike = _number_predictions(outcomes.predicted)
-    if alike.max() + 1 >= needed:
+    # If the model gives only a few different predictions, its metrics reveal the table of predictions against
+    # outcomes. That table must then have no small count.
+    prediction_ids = _number_predictions(outcomes.predicted)
+    if prediction_ids.max() + 1 >= min_for_mean:
         return ""
 
     def has_few(cells: Array) -> bool:
         return any(count_persons(persons[cells == cell]) < min_patients for cell in np.unique(cells))
 
-    if has_few(alike):
+    if has_few(prediction_ids):
         return "few_alike"
     labels = outcomes.observed[:, 1] if kind == "survival" else outcomes.observed
-    return "few_events" if kind != "number" and has_few(labels * needed + alike) else ""
+    # Each combination of a label and a prediction gets its own number, because the factor exceeds every id.
+    return "few_events" if kind != "number" and has_few(labels * min_for_mean + prediction_ids) else ""
 
 
 def _reveals_class(outcomes: Outcomes, persons: Indices, min_patients: int) -> bool:
@@ -187,7 +195,7 @@ def _find_kind(outcomes: Outcomes) -> OutcomeKind:
     return "binary" if outcomes.kind == "classes" and outcomes.predicted.shape[1] == 2 else outcomes.kind
 
 
-def _limit(outcomes: Outcomes, persons: Indices, min_patients: int) -> Outcomes:
+def _winsorise_outcomes(outcomes: Outcomes, persons: Indices, min_patients: int) -> Outcomes:
     """Winsorise numeric outcomes. The other kinds need no limit: their metrics come from ranks and probabilities."""
     if outcomes.kind != "number":
         return outcomes
@@ -204,7 +212,7 @@ def _count_events(kind: OutcomeKind, outcomes: Outcomes, persons: Indices) -> tu
     return count_classes(labels, persons, event_class + 1)[event_class], event_class
 
 
-def _discriminate(kind: OutcomeKind, outcomes: Outcomes) -> Statistics:
+def _compute_comparable_metrics(kind: OutcomeKind, outcomes: Outcomes) -> Statistics:
     """Return the metrics by which two models are compared."""
     predicted = outcomes.predicted
     observed = outcomes.observed
@@ -221,8 +229,11 @@ def _discriminate(kind: OutcomeKind, outcomes: Outcomes) -> Statistics:
     return {"accuracy": compute_mean(predicted.argmax(1) == observed), "brier": compute_mean(errors.sum(1))}
 
 
-def _answer_constantly(kind: OutcomeKind, outcomes: Outcomes) -> Statistics:
-    """Return the metrics of the best constant for these rows. One from the training rows would reveal their events."""
+def _compute_constant_metrics(kind: OutcomeKind, outcomes: Outcomes) -> Statistics:
+    """Return the metrics of the constant answer that is best for these rows.
+
+    A constant fitted to the training rows is not used, because it would reveal their number of events.
+    """
     observed = outcomes.observed
     chance = compute_mean(np.full(len(observed), 0.5))
     if kind == "survival":
@@ -234,7 +245,8 @@ def _answer_constantly(kind: OutcomeKind, outcomes: Outcomes) -> Statistics:
     return {"accuracy": compute_mean(observed == np.bincount(observed).argmax())}
 
 
-def _calibrate(kind: OutcomeKind, outcomes: Outcomes) -> _Calibration:
+def _compute_calibration(kind: OutcomeKind, outcomes: Outcomes) -> _Calibration:
+    """Return the calibration metrics for this kind of outcome, and the values of each row for the calibration plot."""
     predicted = outcomes.predicted
     observed = outcomes.observed
 
@@ -250,7 +262,7 @@ def _calibrate(kind: OutcomeKind, outcomes: Outcomes) -> _Calibration:
         slope = estimators.compute_cox_slope(predicted, times, is_event)
         return _Calibration(predicted, expected, is_event, is_event - expected, {"slope": slope})
 
-    # Of several classes, the event is that the most probable one is right.
+    # With more than two classes, the "event" is that the most probable class is the right one.
     ordered = predicted if kind == "binary" else np.sort(predicted, axis=1)
     is_event = observed == (1 if kind == "binary" else predicted.argmax(1))
     logits = ordered[:, -1] - special.logsumexp(ordered[:, :-1], axis=1)
@@ -268,20 +280,26 @@ def _count_smallest_cell(observed: Array, persons: Indices) -> int:
 
 
 def _list_groups(calibration: _Calibration, persons: Indices, min_patients: int) -> tuple[RiskGroup, ...]:
-    """Return groups by quantiles of the score. Neighbours are merged until no group shows few patients."""
-    count = min(MOST_GROUPS, max(1, count_persons(persons) // _GROUP_PATIENTS))
+    """Return the points of the calibration plot: groups of rows by the quantiles of their score.
+
+    Neighbouring quantiles are merged until no group shows few patients. If a point is undefined, there are none.
+    """
+    num_quantiles = min(MOST_GROUPS, max(1, count_persons(persons) // _GROUP_PATIENTS))
     # Equal scores are divided at random, because the size of a group would otherwise count the patients with an input.
     order = np.lexsort((np.random.default_rng(0).permutation(len(persons)), calibration.score))
-    quantile = np.argsort(order) * count // len(order)
+    quantile = np.argsort(order) * num_quantiles // len(order)
 
     def is_enough(rows: Array) -> bool:
         if _count_smallest_cell(calibration.observed[rows], persons[rows]) < min_patients:
             return False
         return not shows_few_patients(calibration.observed[rows], persons[rows], min_patients)
 
+    # End a group after a quantile if both this group and all remaining rows are large enough.
     edges = [0]
-    for stop in range(1, count + 1):
-        if is_enough((edges[-1] <= quantile) & (quantile < stop)) and (stop == count or is_enough(quantile >= stop)):
+    for stop in range(1, num_quantiles + 1):
+        if is_enough((edges[-1] <= quantile) & (quantile < stop)) and (
+            stop == num_quantiles or is_enough(quantile >= stop)
+        ):
             edges.append(stop)
 
     groups = []
@@ -292,33 +310,43 @@ def _list_groups(calibration: _Calibration, persons: Indices, min_patients: int)
         predicted = float(calibration.predicted[rows].mean())
         if observed is None or not abs(predicted) <= LARGEST:
             return ()
-        smallest = _count_smallest_cell(calibration.observed[rows], persons[rows])
-        patients = count_persons(persons[rows])
-        groups.append(RiskGroup(patients=patients, smallest_cell=smallest, predicted=predicted, observed=observed))
+        smallest_cell = _count_smallest_cell(calibration.observed[rows], persons[rows])
+        num_patients = count_persons(persons[rows])
+        groups.append(
+            RiskGroup(patients=num_patients, smallest_cell=smallest_cell, predicted=predicted, observed=observed)
+        )
     return tuple(groups)
 
 
 def resample(compute: Callable[[Indices], float], persons: Indices, resamples: int) -> Array:
     """Return a metric of all rows, and then of bootstrap samples of the patients. Each call draws the same samples."""
     order = np.argsort(persons, kind="stable")
-    _, starts, sizes = np.unique(persons[order], return_index=True, return_counts=True)
+    _, first_rows, row_counts = np.unique(persons[order], return_index=True, return_counts=True)
     generator = np.random.default_rng(0)
 
     values = [compute(np.arange(len(persons)))]
     for _ in range(resamples):
-        drawn = generator.integers(len(starts), size=len(starts))
-        offsets = np.repeat(starts[drawn] - sizes[drawn].cumsum() + sizes[drawn], sizes[drawn])
+        drawn_patients = generator.integers(len(first_rows), size=len(first_rows))
+        # Expand the drawn patients into all their rows. In ``order``, a patient's rows follow each other.
+        offsets = np.repeat(
+            first_rows[drawn_patients] - row_counts[drawn_patients].cumsum() + row_counts[drawn_patients],
+            row_counts[drawn_patients],
+        )
         values.append(compute(order[offsets + np.arange(len(offsets))]))
     return np.array(values)
 
 
 def summarise_resamples(values: Array, patients: int) -> Estimate | None:
-    """Return the estimate for a result of :func:`resample`, or for a difference of two."""
-    defined = values[1:][np.isfinite(values[1:])]
-    if len(defined) < _DEFINED * len(values[1:]) or patients < 2:
+    """Return the estimate for a result of :func:`resample`, or for a difference of two such results.
+
+    The value is ``values[0]``, and the standard error is the spread of the bootstrap values after it. The result is
+    None if too few of these are finite, or if there are fewer than two ``patients``.
+    """
+    finite_values = values[1:][np.isfinite(values[1:])]
+    if len(finite_values) < _MIN_DEFINED_SHARE * len(values[1:]) or patients < 2:
         return None
-    error = defined.std(ddof=1) * math.sqrt(patients / (patients - 1))
-    return build_estimate(values[0], error, round(1 / (1 / (patients - 1) + 1 / (len(defined) - 1))))
+    error = finite_values.std(ddof=1) * math.sqrt(patients / (patients - 1))
+    return build_estimate(values[0], error, round(1 / (1 / (patients - 1) + 1 / (len(finite_values) - 1))))
 
 
 class OwnMetric:
@@ -331,22 +359,26 @@ class OwnMetric:
         self._persons = persons
 
         affordable = _RESAMPLING_BUDGET // (len(examples) * task.model_info().total_size)
-        if isinstance(examples, DatasetExamples):  # reading them may cost more than the model
+        if isinstance(examples, DatasetExamples):  # use the fewest resamples: reading may cost more than the model
             affordable = 0
-        self._resamples = min(_MOST_RESAMPLES, max(_FEWEST_RESAMPLES, affordable))
+        self._num_resamples = min(_MOST_RESAMPLES, max(_FEWEST_RESAMPLES, affordable))
 
     def measure(self, vector: Vector, alone: Vector | None, *, with_chance: bool) -> Metric | None:
-        """Return the metric, or None if the examples do not define it.
+        """Return the metric with its bootstrap error and its comparisons, or None if the examples do not define it.
 
-        ``with_chance``: compare it with that for shuffled labels, because the task's constant answer is unknown.
+        Args:
+            vector: The model, (D,).
+            alone: The model that the site has trained alone, for comparison, or None.
+            with_chance: Whether to compare with the metric for shuffled labels. This stands in for the constant answer,
+                which is unknown for a task's own metric.
         """
         examples = self._examples
         if not math.isfinite(self._compute(vector, examples)):
             return None
 
-        patients = count_persons(self._persons)
+        num_patients = count_persons(self._persons)
         values = self._resample(vector, examples)
-        estimate = summarise_resamples(values, patients)
+        estimate = summarise_resamples(values, num_patients)
         if estimate is None:
             return None
 
@@ -354,14 +386,16 @@ class OwnMetric:
         if with_chance and not isinstance(examples, DatasetExamples):
             shuffled = Examples(examples.features, np.random.default_rng(0).permutation(examples.labels))
             differences = values - self._resample(vector, shuffled)
-            # Without any difference, the task reads no labels.
-            minus_chance = summarise_resamples(differences, patients) if differences.any() else None
+            # If shuffling changes nothing, the task reads no labels, and the comparison would be meaningless.
+            minus_chance = summarise_resamples(differences, num_patients) if differences.any() else None
 
-        minus_alone = None if alone is None else summarise_resamples(values - self._resample(alone, examples), patients)
+        minus_alone = (
+            None if alone is None else summarise_resamples(values - self._resample(alone, examples), num_patients)
+        )
         return Metric(model=estimate, minus_constant=minus_chance, minus_alone=minus_alone)
 
     def _resample(self, vector: Vector, examples: Examples) -> Array:
-        return resample(lambda rows: self._compute(vector, examples[rows]), self._persons, self._resamples)
+        return resample(lambda rows: self._compute(vector, examples[rows]), self._persons, self._num_resamples)
 
     def _compute(self, vector: Vector, examples: Examples) -> float:
         if self._name == LOSS.name:

@@ -125,36 +125,43 @@ def compute_interval(estimate: Estimate, scale: Scale = LINEAR, tests: int = 1) 
 
 @np.errstate(all="ignore")
 def fit_observed_expected(sites: Sequence[EventCount], tests: int = 1) -> Interval:
-    """Return the O/E of all sites, of which some state only bounds of their events (RESULTS-16).
+    """Return the ratio of observed to expected events (O/E) over sites, some of which state only bounds (RESULTS-16).
 
-    Each site's events are binomial, and the odds of all sites are off by one factor. Patients with different risks vary
-    less than that, so the interval is a little too wide. :func:`compute_interval` explains ``tests``.
+    Each site's number of events is modelled as binomial, and the predicted odds of all sites are off by one common
+    factor. Events of patients with different risks vary less than binomial ones, so the interval is a little too wide.
+    The fit uses the likelihood of grouped data (Heitjan 1989), and the likelihood-ratio interval.
 
-    This uses the likelihood of grouped data (Heitjan 1989), and the likelihood-ratio interval.
+    Args:
+        sites: Each site's patients, its expected events, and the bounds of its observed events.
+        tests: The number of intervals that must hold together, as in :func:`compute_interval`.
     """
-    patients, expected, fewest, most = np.array(sites, dtype=float).T
+    patients, expected, min_events, max_events = np.array(sites, dtype=float).T
     logits = special.logit(np.clip(expected / patients, _LEAST_RISK, 1 - _LEAST_RISK))
-    counts = fewest[:, None] + np.arange((most - fewest).max() + 1)  # (sites, possible counts)
-    others = patients[:, None] - counts
-    ways = np.where(counts <= most[:, None], -special.betaln(counts + 1, others + 1), -np.inf)
+    event_counts = min_events[:, None] + np.arange((max_events - min_events).max() + 1)  # (sites, possible counts)
+    non_events = patients[:, None] - event_counts
+    # The logarithm of each count's binomial coefficient, up to a constant per site.
+    log_binomials = np.where(
+        event_counts <= max_events[:, None], -special.betaln(event_counts + 1, non_events + 1), -np.inf
+    )
 
     def compute_deviance(shift: float) -> float:
         shifted = logits[:, None] + shift
-        terms = ways + counts * special.log_expit(shifted) + others * special.log_expit(-shifted)
+        terms = log_binomials + event_counts * special.log_expit(shifted) + non_events * special.log_expit(-shifted)
         return float(-2 * special.logsumexp(terms, axis=1).sum())
 
     def convert(shift: float) -> float:
         return float(patients @ special.expit(logits + shift) / (patients @ special.expit(logits)))
 
-    best = optimize.minimize_scalar(compute_deviance, bounds=(-_LARGEST_SHIFT, _LARGEST_SHIFT))
-    limit = best.fun + special.chdtri(1, _ALPHA / tests)
+    best_fit = optimize.minimize_scalar(compute_deviance, bounds=(-_LARGEST_SHIFT, _LARGEST_SHIFT))
+    # The interval has all shifts of the log odds whose deviance is within the chi-squared quantile of the lowest.
+    max_deviance = best_fit.fun + special.chdtri(1, _ALPHA / tests)
 
     def find_end(bound: float) -> float:
-        if compute_deviance(bound) <= limit:
+        if compute_deviance(bound) <= max_deviance:
             return convert(bound)
-        return convert(optimize.brentq(lambda shift: compute_deviance(shift) - limit, best.x, bound))
+        return convert(optimize.brentq(lambda shift: compute_deviance(shift) - max_deviance, best_fit.x, bound))
 
-    return Interval(convert(best.x), (find_end(-_LARGEST_SHIFT), find_end(_LARGEST_SHIFT)), decimals=2)
+    return Interval(convert(best_fit.x), (find_end(-_LARGEST_SHIFT), find_end(_LARGEST_SHIFT)), decimals=2)
 
 
 def pool(estimates: Sequence[Estimate], patients: Sequence[int]) -> Estimate:
@@ -164,14 +171,14 @@ def pool(estimates: Sequence[Estimate], patients: Sequence[int]) -> Estimate:
     The mean follows Laird and Mosteller 1990, and its degrees of freedom Satterthwaite 1946.
     """
     weights = np.array(patients) / sum(patients)
-    values = np.array([each.value for each in estimates])
+    values = np.array([estimate.value for estimate in estimates])
     value = float(np.clip(math.fsum(weights * values), values.min(), values.max()))
 
-    variances = (weights * [each.error for each in estimates]) ** 2
-    shares = variances / variances.sum() if variances.any() else weights
-    degrees = 1 / (shares**2 / [each.degrees for each in estimates]).sum()
+    variances = (weights * [estimate.error for estimate in estimates]) ** 2
+    variance_shares = variances / variances.sum() if variances.any() else weights
+    degrees = 1 / (variance_shares**2 / [estimate.degrees for estimate in estimates]).sum()
 
-    # The bounds of a site's statistics need not hold for a sum.
+    # Skip the validation of Estimate: its limits are for one site's report, and a pooled value may exceed them.
     return Estimate.model_construct(value=value, error=math.sqrt(variances.sum()), degrees=max(1, round(degrees)))
 
 
@@ -183,40 +190,47 @@ def fit_random_effects(estimates: Sequence[Estimate], scale: Scale) -> RandomEff
     interval is truncated as in Knapp and Hartung 2003 (``test="adhoc"`` in metafor). The prediction interval is that of
     Higgins et al. 2009.
     """
-    converted = list(filter(None, map(scale.convert, estimates)))
-    count = len(converted)
-    if count < max(2, len(estimates)):
+    converted_estimates = list(filter(None, map(scale.convert, estimates)))
+    num_sites = len(converted_estimates)
+    if num_sites < max(2, len(estimates)):
         return None
-    values, errors = np.array(converted).T
+    values, errors = np.array(converted_estimates).T
 
-    def weigh(between: float) -> tuple[np.ndarray, float, float]:
-        weights = 1 / (errors**2 + between)
+    def weigh(between_variance: float) -> tuple[np.ndarray, float, float]:
+        """Return the sites' weights, their weighted mean, and the weighted sum of squares around that mean."""
+        weights = 1 / (errors**2 + between_variance)
         mean = weights @ values / weights.sum()
         return weights, mean, weights @ (values - mean) ** 2
 
-    def compute_deviance(between: float) -> float:
-        weights, _, squares = weigh(between)
+    def compute_deviance(between_variance: float) -> float:
+        weights, _, squares = weigh(between_variance)
         return float(squares - np.log(weights).sum() + np.log(weights.sum()))
 
-    between = _minimise(compute_deviance, np.ptp(values) ** 2)
-    weights, mean, squares = weigh(between)
-    # Sites that agree by chance must not promise more than their own errors allow.
-    variance = max(1, squares / (count - 1)) / weights.sum()
+    between_variance = _minimise(compute_deviance, np.ptp(values) ** 2)
+    weights, mean, squares = weigh(between_variance)
+    # The variance of the mean, by Hartung and Knapp. Its factor is at least 1, so that sites that agree by chance do
+    # not get a narrower interval than their own errors allow.
+    variance = max(1, squares / (num_sites - 1)) / weights.sum()
 
-    fixed, _, cochran = weigh(0)
-    within = (count - 1) * fixed.sum() / (2 * np.triu(np.outer(fixed, fixed), 1).sum())
+    # The fit without variance between sites gives Cochran's Q, and the typical variance within a site for I².
+    fixed_weights, _, cochran_q = weigh(0)
+    within_variance = (
+        (num_sites - 1) * fixed_weights.sum() / (2 * np.triu(np.outer(fixed_weights, fixed_weights), 1).sum())
+    )
 
     value = float(scale.invert(mean))
     prediction = None
-    if count >= _FEWEST_FOR_PREDICTION:
-        prediction = Interval(value, scale.surround(mean, math.sqrt(between + 1 / weights.sum()), count - 2))
+    if num_sites >= _FEWEST_FOR_PREDICTION:
+        prediction = Interval(
+            value, scale.surround(mean, math.sqrt(between_variance + 1 / weights.sum()), num_sites - 2)
+        )
 
     return RandomEffects(
-        mean=Interval(value, scale.surround(mean, math.sqrt(variance), count - 1)),
+        mean=Interval(value, scale.surround(mean, math.sqrt(variance), num_sites - 1)),
         prediction=prediction,
-        tau=math.sqrt(between),
-        i_squared=float(between / (between + within)),
-        p_value=float(special.chdtrc(count - 1, cochran)),
+        tau=math.sqrt(between_variance),
+        i_squared=float(between_variance / (between_variance + within_variance)),
+        p_value=float(special.chdtrc(num_sites - 1, cochran_q)),
     )
 
 

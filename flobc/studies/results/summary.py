@@ -26,7 +26,7 @@ from flobc.text.formatting import show_count
 Rival = Literal["minus_constant", "minus_alone"]
 Verdict = Literal["better", "worse", "unclear"]
 
-_TITLES: dict[MetricName, str] = {
+_METRIC_TITLES: dict[MetricName, str] = {
     "auc": "AUC",
     "accuracy": "accuracy",
     "r2": "R²",
@@ -39,8 +39,8 @@ _TITLES: dict[MetricName, str] = {
 }
 CHANCE: dict[MetricName, float] = {"auc": 0.5, "c_index": 0.5, "r2": 0.0}
 """The metrics that a constant answer has on any data."""
-_IDEAL: dict[MetricName, float] = {"slope": 1.0, "observed_expected": 1.0, "mean_error": 0.0}
-_WITHHELD = {
+_IDEAL_VALUES: dict[MetricName, float] = {"slope": 1.0, "observed_expected": 1.0, "mean_error": 0.0}
+_WITHHELD_REASONS = {
     "": "no model was measured",
     "few_patients": "withheld: too few patients",
     "few_alike": "withheld: too few patients have the same inputs",
@@ -75,11 +75,11 @@ _SITE_CAUTIONS: tuple[tuple[Callable[[SiteResult, SiteFigures], object], str], .
 """When a caution applies to a site, and its sentence with a place for the sites' names."""
 _SAFE_THRESHOLDS = 4
 """A site with this many times ``min_patients`` events would hardly ever have too few, so it was not selected."""
-_HANDFUL = 30
+_SMALL_SAMPLE = 30
 """With fewer events, the interval of an AUC is about 0.2 wide. Validation studies should have 100."""
 _WIDEST_BOUNDS = 1000
 """Wider bounds of a site's events say too little to be worth adding up their likelihood."""
-_PLAIN = (1e-6, 1e9)
+_PLAIN_NUMBER_RANGE = (1e-6, 1e9)
 """Outside this range, a number is shorter with an exponent."""
 
 
@@ -88,7 +88,7 @@ def show_numbers(*values: float, decimals: int | None = None) -> list[str]:
     largest = max(map(abs, values)) or 1.0
     if decimals is None:
         decimals = max(3, 1 - math.floor(math.log10(largest)))
-    style = f"z.{max(0, decimals)}f" if _PLAIN[0] <= largest < _PLAIN[1] else "z.3g"
+    style = f"z.{max(0, decimals)}f" if _PLAIN_NUMBER_RANGE[0] <= largest < _PLAIN_NUMBER_RANGE[1] else "z.3g"
     return [format(value, style) for value in values]
 
 
@@ -152,16 +152,21 @@ class Line:
 
     def compare(self, metric: MetricName, rival: Rival) -> Interval | None:
         """Return the model's metric minus the rival's, or None unless all sites have both."""
-        own = self.estimate(metric)
-        if own is None or self.narrow(metric, rival).measured != self.measured:
+        model_interval = self.estimate(metric)
+        if model_interval is None or self.narrow(metric, rival).measured != self.measured:
             return None
 
         chance = CHANCE.get(metric)
-        if rival == "minus_constant" and chance is not None:  # shift the model's interval, so that both agree
-            ends = None if own.ends is None else (own.ends[0] - chance, own.ends[1] - chance)
-            return replace(own, value=own.value - chance, ends=ends)
+        # If the constant answer has a fixed value, shift the model's own interval, so that the two intervals agree.
+        if rival == "minus_constant" and chance is not None:
+            ends = (
+                None
+                if model_interval.ends is None
+                else (model_interval.ends[0] - chance, model_interval.ends[1] - chance)
+            )
+            return replace(model_interval, value=model_interval.value - chance, ends=ends)
 
-        differences = [getattr(each.metrics[metric], rival) for each in self.measured]
+        differences = [getattr(performance.metrics[metric], rival) for performance in self.measured]
         return compute_interval(pool(differences, self._weights))
 
     def fit_random_effects(self, metric: MetricName) -> RandomEffects | None:
@@ -219,32 +224,35 @@ class Stratum:
 
 
 def _count_events(figures: SiteFigures) -> EventCount | None:
-    """Return a site's expected events and the bounds of its observed ones, or None if its report does not allow it.
+    """Return a site's expected events and the bounds of its observed ones, or None if its report does not give them.
 
-    Test rows will not do. They are drawn within each class, so their events are not binomial.
+    The site must have measured all its patients, with one row each and an outcome of two classes. Test rows cannot be
+    used: they are drawn within each class, so their number of events is not binomial.
     """
     patients = figures.flow.patients
     cells = figures.outcome.cells if figures.outcome else ()
     if not patients or figures.rows != "all" or figures.flow.has_repeated_rows or len(cells) != 2:
         return None
 
-    others, events = cells
-    few = min(figures.min_patients - 1, patients)
-    if events.count is not None:
-        bounds = (events.count, events.count)
-    elif events.is_few != others.is_few and 0 < few <= _WIDEST_BOUNDS:
-        bounds = (1, few) if events.is_few else (patients - few, patients - 1)
+    non_event_cell, event_cell = cells
+    max_hidden_count = min(figures.min_patients - 1, patients)
+    if event_cell.count is not None:
+        bounds = (event_cell.count, event_cell.count)
+    elif event_cell.is_few != non_event_cell.is_few and 0 < max_hidden_count <= _WIDEST_BOUNDS:
+        bounds = (1, max_hidden_count) if event_cell.is_few else (patients - max_hidden_count, patients - 1)
     else:
         return None
 
     if figures.performance is None:
         expected = figures.expected_events
         return None if expected is None else EventCount(patients, expected.value, *bounds)
+
+    # A site with metrics reports no expected events, but they follow from its observed events and its O/E.
     ratio = figures.performance.metrics.get("observed_expected")
     return EventCount(patients, bounds[0] / ratio.model.value, *bounds) if ratio and ratio.model.value else None
 
 
-def _identify(performance: Performance) -> tuple[OutcomeKind, str]:
+def _identify_outcome(performance: Performance) -> tuple[OutcomeKind, str]:
     return performance.kind, performance.own_name if performance.kind == "other" else ""
 
 
@@ -253,15 +261,29 @@ class PerformanceSummary:
 
     def __init__(self, results: Results) -> None:
         self.results = results
-        reported = [site.figures.performance for site in results.sites if site.figures and site.figures.performance]
-        usual = Counter(map(_identify, reported)).most_common(1)
-        self.measured = [each for each in reported if _identify(each) == usual[0][0]]
+        reported_performances = [
+            site.figures.performance for site in results.sites if site.figures and site.figures.performance
+        ]
+        most_common_outcome = Counter(map(_identify_outcome, reported_performances)).most_common(1)
+        self.measured = [
+            performance
+            for performance in reported_performances
+            if _identify_outcome(performance) == most_common_outcome[0][0]
+        ]
 
         self.kind: OutcomeKind = self.measured[0].kind if self.measured else "other"
         self.main = METRICS[self.kind][0]
-        self.metrics = [name for name in METRICS[self.kind] if any(name in each.metrics for each in self.measured)]
-        owns = Counter((each.own_name, each.is_higher_better) for each in self.measured if "own" in each.metrics)
-        self._own_name, self._is_own_higher_better = owns.most_common(1)[0][0] if owns else ("", None)
+        self.metrics = [
+            name for name in METRICS[self.kind] if any(name in performance.metrics for performance in self.measured)
+        ]
+        own_metric_counts = Counter(
+            (performance.own_name, performance.is_higher_better)
+            for performance in self.measured
+            if "own" in performance.metrics
+        )
+        self._own_name, self._is_own_higher_better = (
+            own_metric_counts.most_common(1)[0][0] if own_metric_counts else ("", None)
+        )
 
         self.constant = "shuffled outcomes" if self.kind == "other" else "the constant answer"
         self.is_of_script = {site.figures.rows for site in results.sites if site.figures} == {"validation"}
@@ -269,7 +291,7 @@ class PerformanceSummary:
 
     def get_title(self, metric: MetricName) -> str:
         """Return the name of a metric in a sentence."""
-        return _TITLES.get(metric, self._own_name)
+        return _METRIC_TITLES.get(metric, self._own_name)
 
     def name_event(self) -> str:
         """Return which of two classes is the event, such as ``died = yes``."""
@@ -294,10 +316,10 @@ class PerformanceSummary:
     def list_headlines(self) -> list[str]:
         """Return the result: one sentence for the sites that trained, and one for external sites."""
         if self.results.kind == "description":
-            return [self._count_patients()]
+            return [self._describe_patient_count()]
 
         sentences = [
-            self._warn_of_size(stratum.pooled) + self._state_result(stratum)
+            self._describe_small_sample(stratum.pooled) + self._state_result(stratum)
             for stratum in self.strata
             if stratum.pooled.measured
         ]
@@ -307,12 +329,16 @@ class PerformanceSummary:
 
     def list_cautions(self) -> list[str]:
         """Return what a reader of the headlines must also know."""
-        cautions = [sentence for stratum in self.strata for sentence in self._doubt_calibration(stratum)]
+        cautions = [sentence for stratum in self.strata for sentence in self._list_calibration_cautions(stratum)]
 
-        lines = [line for stratum in self.strata if len(stratum.pooled.measured) > 1 for line in stratum.sites]
-        worse = [line.name for line in lines if self.judge(line, self.main, "minus_constant") == "worse"]
-        if worse:
-            cautions.append(f"At {', '.join(worse)}, the model does worse than {self.constant}.")
+        pooled_site_lines = [
+            line for stratum in self.strata if len(stratum.pooled.measured) > 1 for line in stratum.sites
+        ]
+        worse_sites = [
+            line.name for line in pooled_site_lines if self.judge(line, self.main, "minus_constant") == "worse"
+        ]
+        if worse_sites:
+            cautions.append(f"At {', '.join(worse_sites)}, the model does worse than {self.constant}.")
         if gaps := self._list_gaps():
             cautions.append(f"The result lacks {', '.join(gaps)}.")
 
@@ -336,17 +362,21 @@ class PerformanceSummary:
         return [f"{', '.join(names)} ({reason})" for reason, names in names_by_reason.items()]
 
     def _list_strata(self) -> list[Stratum]:
-        internal = []
-        external = []
-        doubtful = []
+        """Group the sites: those that trained, external ones, and those whose measured rows may have trained the model.
+
+        Empty groups are left out. The last group is never pooled.
+        """
+        training_sites = []
+        external_sites = []
+        doubtful_sites = []
         for site in self.results.sites:
             if site.may_have_trained:
-                doubtful.append(site)
+                doubtful_sites.append(site)
             # A site without statistics may be marked neither way, although no site of such a study trains.
             elif site.is_external or (site.figures is None and self.results.kind != "training"):
-                external.append(site)
+                external_sites.append(site)
             else:
-                internal.append(site)
+                training_sites.append(site)
 
         if self.results.kind == "leave-one-site-out":
             external_title = "Each site, left out of training in turn"
@@ -356,9 +386,9 @@ class PerformanceSummary:
             external_clause = "that did not train the model"
 
         strata = [
-            self._build_stratum("Sites that trained", "that trained the model", internal),
-            self._build_stratum(external_title, external_clause, external),
-            self._build_stratum("Rows that may have trained it", "", doubtful),
+            self._build_stratum("Sites that trained", "that trained the model", training_sites),
+            self._build_stratum(external_title, external_clause, external_sites),
+            self._build_stratum("Rows that may have trained it", "", doubtful_sites),
         ]
         return [stratum for stratum in strata if stratum.sites]
 
@@ -376,29 +406,35 @@ class PerformanceSummary:
         if site.figures is None:
             return Line(site.name, (), describe_gap(site))
         if site.figures.performance is None:
-            return Line(site.name, (), _WITHHELD[site.figures.withheld])
+            return Line(site.name, (), _WITHHELD_REASONS[site.figures.withheld])
         if site.figures.performance not in self.measured:
             return Line(site.name, (), "measured another kind of outcome than the others")
         return Line(site.name, (site.figures.performance,))
 
-    def _count_patients(self) -> str:
+    def _describe_patient_count(self) -> str:
         counts = [site.figures.flow.patients for site in self.results.sites if site.figures]
         if not (known := list(filter(None, counts))):
             return "No site released its number of patients."
         sites = _show_part(len(known), len(self.results.sites))
         return f"There are {sum(known):,} eligible patients with an outcome at {sites}."
 
-    def _warn_of_size(self, line: Line) -> str:
+    def _describe_small_sample(self, line: Line) -> str:
+        """Return a sentence if a result rests on very few patients, events or non-events, or else an empty text."""
         counts = {"patients": line.patients}
         if self.kind in ("binary", "survival") and line.events is not None:
             counts["events"] = line.events
             if self.kind == "binary":
                 counts["patients without the event"] = line.patients - line.events
 
-        scarce = min(counts, key=counts.__getitem__)
-        return f"This result rests on only {counts[scarce]} {scarce}. " if counts[scarce] < _HANDFUL else ""
+        smallest_group = min(counts, key=counts.__getitem__)
+        return (
+            f"This result rests on only {counts[smallest_group]} {smallest_group}. "
+            if counts[smallest_group] < _SMALL_SAMPLE
+            else ""
+        )
 
     def _state_result(self, stratum: Stratum) -> str:
+        """Return the headline of a group of sites: its pooled main metric, and whether that beats a constant answer."""
         line = stratum.pooled
         estimate = line.estimate(self.main)
         assert estimate is not None  # Performance requires the main metric
@@ -408,59 +444,68 @@ class PerformanceSummary:
             f"at {show_count(len(line.measured), 'site')} {stratum.clause}"
         )
 
-        compared = len(line.narrow(self.main, "minus_constant").measured)
+        num_compared = len(line.narrow(self.main, "minus_constant").measured)
         rival = "with shuffled outcomes" if self.kind == "other" else self.constant
-        if compared < len(line.measured):
-            rival += f" (compared at {_show_part(compared, len(line.measured))})"
+        if num_compared < len(line.measured):
+            rival += f" (compared at {_show_part(num_compared, len(line.measured))})"
 
         verdict = self.judge(line, self.main, "minus_constant")
-        is_worse = self.judge(line, "brier", "minus_constant") == "worse"
-        brier = "its predicted risks are worse than the constant answer (Brier score)"
+        has_worse_brier = self.judge(line, "brier", "minus_constant") == "worse"
+        brier_clause = "its predicted risks are worse than the constant answer (Brier score)"
         if verdict is None:
             return f"The {result}; it could not be compared with a constant answer."
         if verdict == "better":
-            return f"The {result}, but {brier}." if is_worse else f"The {result}, which is better than {rival}."
+            return (
+                f"The {result}, but {brier_clause}."
+                if has_worse_brier
+                else f"The {result}, which is better than {rival}."
+            )
         if verdict == "worse":
             return f"For these patients nothing was learnt: the {result}, which is worse than {rival}."
         return (
             f"As far as these patients show, nothing was learnt: the {result}, which is not clearly better than "
-            f"{rival}{f', and {brier}' if is_worse else ''}."
+            f"{rival}{f', and {brier_clause}' if has_worse_brier else ''}."
         )
 
-    def _doubt_calibration(self, stratum: Stratum) -> Iterator[str]:
+    def _list_calibration_cautions(self, stratum: Stratum) -> Iterator[str]:
+        """Yield the cautions about the calibration of a group of sites.
+
+        They name each metric whose interval excludes its ideal value, and say if sites with few events are missing.
+        """
         line = stratum.pooled
-        # Winsorising moves the slope and the mean error. Its own caution says that there is no verdict.
-        is_intact = not any(each.is_winsorised for each in line.measured)
-        found: dict[MetricName, Interval] = {}
-        for metric in _IDEAL:
-            if is_intact and (estimate := line.estimate(metric)):
-                found[metric] = estimate
-        overall = stratum.estimate_overall_ratio()
-        if overall is not None:
-            found["observed_expected"] = overall
+        # Winsorising moves the slope and the mean error, so these are not judged then. Another caution says so.
+        is_unwinsorised = not any(interval.is_winsorised for interval in line.measured)
+        shown_intervals: dict[MetricName, Interval] = {}
+        for metric in _IDEAL_VALUES:
+            if is_unwinsorised and (estimate := line.estimate(metric)):
+                shown_intervals[metric] = estimate
+        overall_ratio = stratum.estimate_overall_ratio()
+        if overall_ratio is not None:
+            shown_intervals["observed_expected"] = overall_ratio
 
         # The verdict uses wider intervals than the sentence shows, because several metrics are tested at once.
-        tested = {metric: line.estimate(metric, tests=len(found)) for metric in found}
-        if overall is not None:
-            tested["observed_expected"] = stratum.estimate_overall_ratio(tests=len(found))
+        test_intervals = {metric: line.estimate(metric, tests=len(shown_intervals)) for metric in shown_intervals}
+        if overall_ratio is not None:
+            test_intervals["observed_expected"] = stratum.estimate_overall_ratio(tests=len(shown_intervals))
         faults = [
-            f"the {self.get_title(metric)} is {show_interval(found[metric])} instead of {_IDEAL[metric]:g}"
-            for metric, each in tested.items()
-            if each and each.ends and not each.ends[0] <= _IDEAL[metric] <= each.ends[1]
+            f"the {self.get_title(metric)} is {show_interval(shown_intervals[metric])} "
+            f"instead of {_IDEAL_VALUES[metric]:g}"
+            for metric, interval in test_intervals.items()
+            if interval and interval.ends and not interval.ends[0] <= _IDEAL_VALUES[metric] <= interval.ends[1]
         ]
 
         if faults:
             yield f"Predictions are miscalibrated at the sites {stratum.clause}: {', and '.join(faults)}."
-        if overall is not None:
+        if overall_ratio is not None:
             yield (
                 f"With those that have too few events, the O/E of {show_count(len(stratum.reports), 'site')} "
-                f"{stratum.clause} is {show_interval(overall, '95 % CI ')}."
+                f"{stratum.clause} is {show_interval(overall_ratio, '95 % CI ')}."
             )
         if line.is_selected:
             yield (
                 f"Of the sites {stratum.clause}, only those with enough events released metrics, which biases their "
                 f"own calibration. So only their {self.get_title(self.main)} is pooled"
-                f"{'' if overall else ', and there is no verdict on calibration'}."
+                f"{'' if overall_ratio else ', and there is no verdict on calibration'}."
             )
 
 

@@ -27,8 +27,8 @@ HIDDEN = "hidden"
 ABSENT = "n/a"
 _FORMULA = re.compile(r"(^|[;\t\r\n])(?=[\s\"]*[=+@-])")
 """Where a spreadsheet would begin a formula. In many countries it splits lines at semicolons."""
-_NUMBERS = re.compile(r"-[\d.]+(e[+-]\d+)?( \([\d.]+\)†?)?")
-_FLOW = {
+_NEGATIVE_NUMBER = re.compile(r"-[\d.]+(e[+-]\d+)?( \([\d.]+\)†?)?")
+_FLOW_TITLES = {
     "ineligible": "Excluded: not eligible",
     "without_outcome": "Excluded: no outcome",
     "patients": "Included",
@@ -36,7 +36,7 @@ _FLOW = {
     "validation": "Choice of the model",
     "test": "Test",
 }
-_BIASED = "not pooled, because sites with few events are missing"
+_BIASED_GAP = "not pooled, because sites with few events are missing"
 _VERDICTS = {"better": "better", "worse": "worse", "unclear": "not clearly different", None: ABSENT}
 
 Value = str | Interval
@@ -62,36 +62,45 @@ class ResultTable:
 
     def encode_csv(self) -> bytes:
         """Return the table with three columns for each interval, and without any text that reads as a formula."""
-        wide = {place for row in self.rows for place, cell in enumerate(row.cells) if isinstance(cell, Interval)}
+        interval_columns = {
+            index for row in self.rows for index, cell in enumerate(row.cells) if isinstance(cell, Interval)
+        }
         titles = []
-        for place, title in enumerate(self.titles[1:]):
+        for index, title in enumerate(self.titles[1:]):
             titles.append(title)
-            if place in wide:
+            if index in interval_columns:
                 titles += [f"{title} lower", f"{title} upper"]
 
         lines = [["Section", self.titles[0], *titles, "Gap"]]
         for row in self.rows:
-            texts = [text for place, cell in enumerate(row.cells) for text in _spread(cell, 3 if place in wide else 1)]
+            texts = [
+                text
+                for index, cell in enumerate(row.cells)
+                for text in _spread_over_columns(cell, 3 if index in interval_columns else 1)
+            ]
             if row.style == "gap":
                 blanks = [""] * len(titles)
                 lines.append([row.section, row.name, *blanks, texts[0]])
             else:
                 lines.append([row.section, row.name, *texts, ""])
 
-        used = [place for place in range(len(lines[0])) if any(line[place] for line in lines[1:])]
+        # Leave out the columns that are empty in every row.
+        used_columns = [index for index in range(len(lines[0])) if any(line[index] for line in lines[1:])]
         file = io.StringIO()
-        csv.writer(file, lineterminator="\n").writerows([_defuse(line[place]) for place in used] for line in lines)
+        csv.writer(file, lineterminator="\n").writerows(
+            [_escape_formula(line[index]) for index in used_columns] for line in lines
+        )
         return file.getvalue().encode(errors="replace")
 
 
-def _spread(cell: Value, width: int) -> list[str]:
+def _spread_over_columns(cell: Value, width: int) -> list[str]:
     texts = [cell] if isinstance(cell, str) else show_value_and_ends(cell)
     return texts + [""] * (width - len(texts))
 
 
-def _defuse(text: str) -> str:
+def _escape_formula(text: str) -> str:
     """Put an apostrophe wherever a spreadsheet would begin a formula. Negative numbers stay as they are."""
-    return text if _NUMBERS.fullmatch(text) else _FORMULA.sub(r"\1'", text)
+    return text if _NEGATIVE_NUMBER.fullmatch(text) else _FORMULA.sub(r"\1'", text)
 
 
 def capitalise(text: str) -> str:
@@ -115,7 +124,7 @@ def build_tables(summary: PerformanceSummary) -> dict[str, ResultTable]:
     return {name: table for name, table in tables.items() if table.rows}
 
 
-def _add(bounds: Sequence[Bounds]) -> Bounds:
+def _sum_bounds(bounds: Sequence[Bounds]) -> Bounds:
     known = list(filter(None, bounds))
     if len(known) < len(bounds):
         return None
@@ -141,9 +150,10 @@ def _name_total(sites: Sequence[SiteResult]) -> str:
 
 
 def _build_flow(results: Results) -> ResultTable:
-    described = _list_described(results.sites)
-    steps = list(_FLOW)
-    if all(each.rows == "all" for each in described):  # no site has divided its patients
+    """Return the table with each site's numbers of excluded, included and divided patients, and with their totals."""
+    site_figures = _list_described(results.sites)
+    steps = list(_FLOW_TITLES)
+    if all(figures.rows == "all" for figures in site_figures):  # no site has divided its patients
         steps = steps[: steps.index("train")]
 
     rows = []
@@ -153,10 +163,12 @@ def _build_flow(results: Results) -> ResultTable:
         else:
             rows.append(Row("", site.name, tuple(_read_flow(site.figures, step)[0] for step in steps)))
 
-    if len(described) > 1:
-        totals = (_show_bounds(_add([_read_flow(each, step)[1] for each in described])) for step in steps)
+    if len(site_figures) > 1:
+        totals = (
+            _show_bounds(_sum_bounds([_read_flow(figures, step)[1] for figures in site_figures])) for step in steps
+        )
         rows.append(Row("", _name_total(results.sites), tuple(totals), "pooled"))
-    return ResultTable(("Site", *(_FLOW[step] for step in steps)), tuple(rows))
+    return ResultTable(("Site", *(_FLOW_TITLES[step] for step in steps)), tuple(rows))
 
 
 def _read_flow(figures: SiteFigures, step: str) -> tuple[str, Bounds]:
@@ -168,7 +180,7 @@ def _read_flow(figures: SiteFigures, step: str) -> tuple[str, Bounds]:
     count = counts[step]
     if count is not None:
         return str(count), (count, count)
-    if step in ("validation", "test"):  # either may be hidden only for the other's sake
+    if step in ("validation", "test"):  # such a count need not be small: it may be hidden to protect another part
         return HIDDEN, None
     if step in ("ineligible", "without_outcome") and EXCLUSIONS in figures.withheld_parts:
         return HIDDEN, None
@@ -176,44 +188,51 @@ def _read_flow(figures: SiteFigures, step: str) -> tuple[str, Bounds]:
 
 
 def _build_table_one(sites: Sequence[SiteResult]) -> ResultTable:
-    described = _list_described(sites)
+    """Return table 1, which describes the patients: a column for each site and the total, and rows for each value."""
+    site_figures = _list_described(sites)
+    # By (is the outcome, name, kind): the column at each described site, or None where a site lacks it.
     columns: dict[tuple[bool, str, str], list[Characteristic | None]] = {}
-    for place, figures in enumerate(described):
+    for site_index, figures in enumerate(site_figures):
         for column in filter(None, (figures.outcome, *figures.columns)):
             key = (column is figures.outcome, column.name, column.kind)
-            columns.setdefault(key, [None] * len(described))[place] = column
+            columns.setdefault(key, [None] * len(site_figures))[site_index] = column
 
     def build_row(section: str, name: str, texts: Sequence[str]) -> Row:
+        """Return a row from the text of each described site and the total. Other sites get ``ABSENT``."""
         remaining = iter(texts)
         cells = [ABSENT if describe_gap(site) else next(remaining) for site in sites]
-        return Row(section, name, (*cells, *remaining) if len(described) > 1 else tuple(cells))
+        return Row(section, name, (*cells, *remaining) if len(site_figures) > 1 else tuple(cells))
 
-    patients = [each.flow.patients or 0 for each in described]
-    rows = [build_row("", "Patients", list(map(str, (*patients, sum(patients)))))] if described else []
-    for (is_outcome, name, kind), found in columns.items():
+    patients = [report.flow.patients or 0 for report in site_figures]
+    rows = [build_row("", "Patients", list(map(str, (*patients, sum(patients)))))] if site_figures else []
+    for (is_outcome, name, kind), site_columns in columns.items():
         section = f"{name} (outcome)" if is_outcome and name != "outcome" else name
         if kind != "category":
-            rows.append(build_row(section, "mean (SD)", _list_moments(found, described, kind)))
-        rows += [build_row(section, *line) for line in _list_counts(found, described)]
+            rows.append(build_row(section, "mean (SD)", _list_moments(site_columns, site_figures, kind)))
+        rows += [build_row(section, *line) for line in _list_counts(site_columns, site_figures)]
 
-    total = [_name_total(sites)] if len(described) > 1 else []
+    total = [_name_total(sites)] if len(site_figures) > 1 else []
     return ResultTable(("Characteristic", *(site.name for site in sites), *total), tuple(rows))
 
 
 def _list_counts(
-    columns: Sequence[Characteristic | None], described: Sequence[SiteFigures]
+    columns: Sequence[Characteristic | None], site_figures: Sequence[SiteFigures]
 ) -> Iterator[tuple[str, list[str]]]:
-    """Yield each value of a column with its count at each site, and then at all."""
-    sites = [
-        {(cell.role, cell.name): _read_cell(cell, column, figures) for cell in column.cells} if column else {}
-        for column, figures in zip(columns, described, strict=True)
-    ]
-    patients = sum(each.flow.patients or 0 for each in described)
+    """Yield the label of each value of one data column, with the texts of its count at each site and in total.
 
-    for role, name in dict.fromkeys(key for site in sites for key in site):
-        texts, bounds = zip(*(site.get((role, name), (ABSENT, None)) for site in sites), strict=True)
-        if role == "value" or (role != "known" and _add(bounds) != (0, 0)):
-            total = ABSENT if ABSENT in texts else _show_bounds(_add(bounds), patients)
+    ``columns`` has that data column for each site in ``site_figures``, or None where a site lacks it.
+    """
+    cells_by_site = [
+        {(cell.role, cell.name): _read_cell(cell, column, figures) for cell in column.cells} if column else {}
+        for column, figures in zip(columns, site_figures, strict=True)
+    ]
+    patients = sum(report.flow.patients or 0 for report in site_figures)
+
+    for role, name in dict.fromkeys(key for site in cells_by_site for key in site):
+        texts, bounds = zip(*(site.get((role, name), (ABSENT, None)) for site in cells_by_site), strict=True)
+        # Every named value gets a row. "other" and "missing" get one unless they are empty at all sites.
+        if role == "value" or (role != "known" and _sum_bounds(bounds) != (0, 0)):
+            total = ABSENT if ABSENT in texts else _show_bounds(_sum_bounds(bounds), patients)
             label = name if role == "value" else f"({role})"
             yield label, [*texts, total]
 
@@ -221,42 +240,62 @@ def _list_counts(
 def _read_cell(cell: Cell, column: Characteristic, figures: SiteFigures) -> tuple[str, Bounds]:
     """Return a cell's text, and the bounds that any reader could derive from the other cells."""
     patients = figures.flow.patients or 0
-    most = figures.min_patients - 1
+    max_small_count = figures.min_patients - 1
     if cell.count is not None:
         return _show_bounds((cell.count, cell.count), patients), (cell.count, cell.count)
     if cell.is_few:
-        return f"fewer than {figures.min_patients}", (1, most)
+        return f"fewer than {figures.min_patients}", (1, max_small_count)
 
-    few = [each.is_few for each in column.cells if each.count is None]
-    rest = patients - sum(each.count or 0 for each in column.cells)
-    bounds = (max(0, rest - most * sum(few)), rest - sum(few)) if few.count(False) == 1 else None
+    # This cell is hidden only to protect small ones. If it is the only such cell, it has all patients that are not
+    # shown, minus those of the small cells.
+    hidden_is_small = [other.is_few for other in column.cells if other.count is None]
+    num_not_shown = patients - sum(other.count or 0 for other in column.cells)
+    bounds = (
+        (max(0, num_not_shown - max_small_count * sum(hidden_is_small)), num_not_shown - sum(hidden_is_small))
+        if hidden_is_small.count(False) == 1
+        else None
+    )
     return _show_bounds(bounds), bounds
 
 
-def _list_moments(columns: Sequence[Characteristic | None], described: Sequence[SiteFigures], kind: str) -> list[str]:
-    """Return the mean and the standard deviation at each site, and then at all."""
-    texts = [_show_moments(each.moments, kind) if each and each.cells[0].count != 0 else ABSENT for each in columns]
+def _list_moments(
+    columns: Sequence[Characteristic | None], site_figures: Sequence[SiteFigures], kind: str
+) -> list[str]:
+    """Return the texts of one data column's mean and standard deviation at each site, and then over all sites.
 
-    parts = []
-    for column, figures in zip(columns, described, strict=True):
-        known = None if column is None else _read_cell(column.cells[0], column, figures)[1]
-        if column and column.moments and known and known[0] > 1:
-            parts.append((sum(known) / 2, column.moments))  # a hidden count lies within a few of this weight
-        elif known != (0, 0):
+    The overall text is hidden if a site has values but has released no mean.
+    """
+    texts = [
+        _show_moments(site_column.moments, kind) if site_column and site_column.cells[0].count != 0 else ABSENT
+        for site_column in columns
+    ]
+
+    weighted_moments = []
+    for column, figures in zip(columns, site_figures, strict=True):
+        known_bounds = None if column is None else _read_cell(column.cells[0], column, figures)[1]
+        if column and column.moments and known_bounds and known_bounds[0] > 1:
+            # A site is weighted by its number of known values. If that is hidden, use the middle of its bounds.
+            weighted_moments.append((sum(known_bounds) / 2, column.moments))
+        elif known_bounds != (0, 0):
             return [*texts, HIDDEN if column else ABSENT]
-    return [*texts, _show_moments(_merge_moments(parts), kind) if parts else ABSENT]
+    return [*texts, _show_moments(_merge_moments(weighted_moments), kind) if weighted_moments else ABSENT]
 
 
 def _merge_moments(parts: Sequence[tuple[float, Moments]]) -> Moments:
+    """Return the mean and standard deviation of all sites together, from each site's number of values and moments."""
     total = sum(count for count, _ in parts)
-    mean = math.fsum(count * each.mean for count, each in parts) / total
-    squares = math.fsum((count - 1) * each.deviation**2 + count * (each.mean - mean) ** 2 for count, each in parts)
-    decimals = min(each.decimals for _, each in parts)
-    return Moments.model_construct(  # the bounds of a site's statistics need not hold for a sum
+    mean = math.fsum(count * moments.mean for count, moments in parts) / total
+    squares = math.fsum(
+        (count - 1) * moments.deviation**2 + count * (moments.mean - mean) ** 2 for count, moments in parts
+    )
+    decimals = min(moments.decimals for _, moments in parts)
+
+    # Skip the validation of Moments: its limits are for one site's report, and merged values may exceed them.
+    return Moments.model_construct(
         mean=round(mean, decimals),
         deviation=round(math.sqrt(squares / (total - 1)), decimals),
         decimals=decimals,
-        is_winsorised=any(each.is_winsorised for _, each in parts),
+        is_winsorised=any(moments.is_winsorised for _, moments in parts),
     )
 
 
@@ -298,6 +337,7 @@ def _build_performance(summary: PerformanceSummary) -> ResultTable:
 
 
 def _build_heterogeneity(summary: PerformanceSummary) -> ResultTable:
+    """Return the table of how much the sites differ: a random-effects fit for each metric and group of sites."""
     rows = []
     for stratum in summary.strata:
         if len(stratum.pooled.measured) < 2:
@@ -307,17 +347,17 @@ def _build_heterogeneity(summary: PerformanceSummary) -> ResultTable:
             name = capitalise(summary.get_title(metric))
             fit = stratum.pooled.fit_random_effects(metric)
             if fit is None:
-                gap = _BIASED if stratum.pooled.is_biased(metric) else "a site has no interval for it"
+                gap = _BIASED_GAP if stratum.pooled.is_biased(metric) else "a site has no interval for it"
                 rows.append(Row(stratum.title, name, (gap,), "gap"))
                 continue
 
             prediction = show_value_and_ends(fit.prediction)[1:] if fit.prediction else [ABSENT, ABSENT]
             p_value = "< 0.001" if fit.p_value < 0.001 else f"{fit.p_value:.3f}"
-            spread = (*show_numbers(fit.tau), get_scale(metric).name, f"{100 * fit.i_squared:.0f}", p_value)
-            rows.append(Row(stratum.title, name, (fit.mean, *prediction, *spread)))
+            spread_cells = (*show_numbers(fit.tau), get_scale(metric).name, f"{100 * fit.i_squared:.0f}", p_value)
+            rows.append(Row(stratum.title, name, (fit.mean, *prediction, *spread_cells)))
 
-    ends = ("Prediction interval lower", "Prediction interval upper")
-    titles = ("Metric", "Random-effects mean", *ends, "τ", "Scale of τ", "I² (%)", "p of Q")
+    prediction_titles = ("Prediction interval lower", "Prediction interval upper")
+    titles = ("Metric", "Random-effects mean", *prediction_titles, "τ", "Scale of τ", "I² (%)", "p of Q")
     return ResultTable(titles, tuple(rows))
 
 
@@ -347,11 +387,13 @@ def _build_comparison(summary: PerformanceSummary, rival: Rival, title: str) -> 
             lines = [line.narrow(metric, rival) for line in stratum.lines if not line.is_biased(metric)]
             section = f"{stratum.title}: {summary.get_title(metric)}"
             if any(line.measured for line in lines):
-                rows += [_build_row(section, line, _compare(summary, line, metric, rival)) for line in lines]
+                rows += [
+                    _build_row(section, line, _build_comparison_cells(summary, line, metric, rival)) for line in lines
+                ]
     return ResultTable(("Site", "Model", capitalise(title), "Difference", "The model is"), tuple(rows))
 
 
-def _compare(summary: PerformanceSummary, line: Line, metric: MetricName, rival: Rival) -> list[Value]:
+def _build_comparison_cells(summary: PerformanceSummary, line: Line, metric: MetricName, rival: Rival) -> list[Value]:
     own = line.estimate(metric)
     difference = line.compare(metric, rival)
     if own is None or difference is None:
@@ -363,6 +405,7 @@ def _compare(summary: PerformanceSummary, line: Line, metric: MetricName, rival:
 
 
 def _build_sites(summary: PerformanceSummary) -> ResultTable:
+    """Return the table that says for each site whether it has reported, with remarks and its signing key."""
     sites = summary.results.sites
     has_signers = any(site.signer for site in sites)
 

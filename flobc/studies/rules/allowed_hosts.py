@@ -13,8 +13,8 @@ _ENTRY = re.compile(rf"({_NAME}|\*\.{_NAME}\.[a-z][a-z0-9-]*|\[[0-9a-f:]+\])(?::
 _HTTPS_PORT = 443
 
 
-def _parse(given: str) -> str:
-    match = _ENTRY.fullmatch(given.lower())
+def _parse(entry: str) -> str:
+    match = _ENTRY.fullmatch(entry.lower())
     if match is None or int(match[2] or 0) > 0xFFFF:
         raise ValueError
     return f"{match[1]}:{match[2] or _HTTPS_PORT}"

@@ -126,31 +126,34 @@ class Board:
 
     def find_study(self, name: str) -> BoardStudy | None:
         """Return the study with this name, or None. Only a cancelled study's name can be used again."""
-        named = [study for study in self.studies.values() if study.proposed.proposal.name == name]
-        not_cancelled = [study for study in named if study.cancellation is None]
-        candidates = not_cancelled or named
+        same_name = [study for study in self.studies.values() if study.proposed.proposal.name == name]
+        not_cancelled = [study for study in same_name if study.cancellation is None]
+        candidates = not_cancelled or same_name
         return candidates[-1] if candidates else None
 
     def list_unanswerable(self) -> dict[bytes, OtherVersion]:
-        """Return the unreadable studies that a steward should see: each proposer's newest that it has not stopped."""
+        """Return by id the studies of other protocol versions that a steward should see.
+
+        Of each proposer, these are the newest ``MAX_OPEN_PROPOSALS`` studies that it has not stopped.
+        """
         by_proposer: dict[bytes, deque[bytes]] = defaultdict(lambda: deque(maxlen=MAX_OPEN_PROPOSALS))
-        for study, other in self.other_versions.items():
-            if not other.is_stopped:
-                by_proposer[other.proposer].append(study)
-        return {study: self.other_versions[study] for studies in by_proposer.values() for study in studies}
+        for study_id, unreadable_study in self.other_versions.items():
+            if not unreadable_study.is_stopped:
+                by_proposer[unreadable_study.proposer].append(study_id)
+        return {study_id: self.other_versions[study_id] for study_ids in by_proposer.values() for study_id in study_ids}
 
     def list_earlier(self, study: ProposedStudy) -> Iterator[StartedStudy]:
         """Yield the study that delivered this one's first model, the study before that one, and so on."""
-        order = list(self.studies)
+        study_ids = list(self.studies)  # oldest first
         while study.proposal.start is not None:
-            earlier = self.find_study(study.proposal.start.study)
-            if earlier is None or earlier.started is None:
+            earlier_study = self.find_study(study.proposal.start.study)
+            if earlier_study is None or earlier_study.started is None:
                 return
-            if study.id in order and order.index(earlier.proposed.id) >= order.index(study.id):
+            if study.id in study_ids and study_ids.index(earlier_study.proposed.id) >= study_ids.index(study.id):
                 return  # studies that share a name could lead in a circle
 
-            yield earlier.started
-            study = earlier.proposed
+            yield earlier_study.started
+            study = earlier_study.proposed
 
 
 def build_board(federation: FederationFile) -> Board:
@@ -167,14 +170,14 @@ def apply_record(board: Board, data: bytes) -> Board:
         record = decode(BoardRecord, data)
         is_member = any(version.find_card(record.site) for version in board.federation.versions)
         if not (is_member and verify_record(record, board.federation.id)):
-            noted = _note_ignored_report(board, record, "forged")
-            return _ignore(noted, "forged", "no member signed the record for this federation")
+            board_with_note = _note_ignored_report(board, record, "forged")
+            return _ignore(board_with_note, "forged", "no member signed the record for this federation")
         if record.digest in board.seen:
             return _ignore(board, "replayed", "the board already has the record")
-        if record.kind not in (*_KINDS, Report.__name__):
+        if record.kind not in (*_HANDLERS_BY_KIND, Report.__name__):
             return _ignore(board, "unknown", "the record is of a kind that this release does not know")
 
-        after = _charge(_apply_body(board, record), record)
+        new_board = _update_quota(_apply_body(board, record), record)
     except _QuotaError as error:
         return _ignore(board, "excessive", str(error))
     except IgnoredReportError as error:
@@ -184,9 +187,10 @@ def apply_record(board: Board, data: bytes) -> Board:
     except UsageError as error:
         return _ignore(board, "invalid", str(error))
 
-    # Records without an effect need no protection from replays, and could be sent without end.
-    seen = board.seen if after is board else board.seen | {record.digest}
-    return replace(after, seen=seen, last_problem=None)
+    # Only a record that has changed the board is remembered. Replaying any other does no harm, and remembering
+    # those would let a member make the set grow without limit.
+    seen_digests = board.seen if new_board is board else board.seen | {record.digest}
+    return replace(new_board, seen=seen_digests, last_problem=None)
 
 
 def count_charge(record: BoardRecord) -> int:
@@ -194,11 +198,15 @@ def count_charge(record: BoardRecord) -> int:
     return max(_LEAST_CHARGE_BYTES, len(record.body))
 
 
-def _charge(board: Board, record: BoardRecord) -> Board:
-    """Charge an unsolicited record to its sender, or refund a study on which another member has reported.
+def _update_quota(board: Board, record: BoardRecord) -> Board:
+    """Return the board after a record has been charged to its sender's quota, or has freed a quota.
 
-    The board has no clock on which all agree, so only the others' work or approval renews a quota. Approvals of
-    versions have their own, so that a member can always help to renew the one for its studies.
+    A proposal, a pending approval of a change, and a proposer's report on its own study are charged. A report by any
+    other member frees all charges of that study. Quotas are not renewed over time, because the members have no common
+    clock.
+
+    Approvals have a separate quota. So a member whose quota for studies is used up can still approve a new version of
+    the federation, which resets all quotas.
     """
     if record.kind == Proposal.__name__:
         return _add_charge(board, Charge(record.site, record.digest, count_charge(record)))
@@ -207,21 +215,25 @@ def _charge(board: Board, record: BoardRecord) -> Board:
     if record.kind != Report.__name__:
         return board
 
-    paid = [charge for charge in board.charges if charge.study == record.study]
-    if not paid:
+    study_charges = [charge for charge in board.charges if charge.study == record.study]
+    if not study_charges:
         return board
-    proposer = paid[0].site
+    proposer = study_charges[0].site
     if record.site == proposer:
         return _add_charge(board, Charge(record.site, record.study, count_charge(record)))
-    return replace(board, charges=tuple(charge for charge in board.charges if charge not in paid))
+    return replace(board, charges=tuple(charge for charge in board.charges if charge not in study_charges))
 
 
-def _add_charge(board: Board, new: Charge) -> Board:
-    """Add a charge, or raise ``_QuotaError`` if it exceeds its sender's quota."""
-    charges = (*board.charges, new)
-    same_quota = (each for each in charges if each.site == new.site and (each.study is None) == (new.study is None))
-    if sum(each.size_bytes for each in same_quota) > QUOTA_BYTES:
-        name = board.federation.newest.get_card(new.site).name
+def _add_charge(board: Board, new_charge: Charge) -> Board:
+    """Add a charge, or raise ``_QuotaError`` if it exceeds its sender's quota for studies or that for approvals."""
+    charges = (*board.charges, new_charge)
+    same_quota = (
+        charge
+        for charge in charges
+        if charge.site == new_charge.site and (charge.study is None) == (new_charge.study is None)
+    )
+    if sum(charge.size_bytes for charge in same_quota) > QUOTA_BYTES:
+        name = board.federation.newest.get_card(new_charge.site).name
         raise _QuotaError(f"{name} has used up its quota on the board; see `flobc docs sites quota`")
     return replace(board, charges=charges)
 
@@ -238,6 +250,7 @@ def conclude_proposal(study: BoardStudy, now_s: int) -> Start | Stop | None:
 def build_start(study: BoardStudy) -> Start | Stop:
     """Return the Start with the consents that the board has now, or the Stop that says why they are too few."""
     proposed = study.proposed
+    # Before the start, a site that has published a status has taken its consent back.
     records = {name: record for name, record in study.consents.items() if name not in study.statuses}
     consents = {name: decode_body(Consent, record) for name, record in records.items()}
 
@@ -247,39 +260,48 @@ def build_start(study: BoardStudy) -> Start | Stop:
 
 
 def _apply_body(board: Board, record: BoardRecord) -> Board:
-    if other := find_other_version(record):
-        validate_names(other.name, other.dataset, *other.sites)
+    """Return the board after a correctly signed record, by the rule for its kind. An invalid body raises an error."""
+    if unreadable_study := find_other_version(record):
+        validate_names(unreadable_study.name, unreadable_study.dataset, *unreadable_study.sites)
         require(board.federation.newest.find_card(record.site), "the proposer is no member")
-        return replace(board, other_versions={**board.other_versions, record.digest: other})
+        return replace(board, other_versions={**board.other_versions, record.digest: unreadable_study})
     if record.kind not in (Proposal.__name__, Change.__name__) and record.study in board.other_versions:
         return _note_answer(board, record)
 
     if record.kind == Report.__name__:
         return _apply_report(board, record)
 
-    body_type, apply = _KINDS[record.kind]
+    body_type, apply = _HANDLERS_BY_KIND[record.kind]
     if body_type in (Status, Stop):
         require(len(record.body) <= MAX_REASON_BYTES, "the reason is too long")
     return apply(board, record, decode(body_type, record.body))
 
 
 def _note_answer(board: Board, record: BoardRecord) -> Board:
-    """Note how far a study went that this release cannot read, because it may have cost privacy (STUDY-16)."""
-    other = board.other_versions[record.study]
-    if record.kind == Consent.__name__:
-        other = replace(other, consented=tuple(sorted({*other.consented, record.site})))
-    elif record.kind == Status.__name__:
-        other = replace(other, with_status=tuple(sorted({*other.with_status, record.site})))
-    elif record.kind == Report.__name__ and record.site in other.consented:  # it frees the proposer's quota
-        other = replace(other, reported=tuple(sorted({*other.reported, record.site})))
-    elif record.kind == Start.__name__ and record.site == other.proposer:
-        other = replace(other, is_started=True)
-    elif record.kind == Stop.__name__ and record.site == other.proposer:
-        other = replace(other, is_stopped=True)
+    """Apply a record about a study of another protocol version, using only the record's kind and its signer.
 
-    if other == board.other_versions[record.study]:
+    The board cannot read such a study, but tracks who has consented and whether it has started, because it may have
+    spent some of a site's privacy budget (STUDY-16).
+    """
+    unreadable_study = board.other_versions[record.study]
+    if record.kind == Consent.__name__:
+        unreadable_study = replace(
+            unreadable_study, consented=tuple(sorted({*unreadable_study.consented, record.site}))
+        )
+    elif record.kind == Status.__name__:
+        unreadable_study = replace(
+            unreadable_study, with_status=tuple(sorted({*unreadable_study.with_status, record.site}))
+        )
+    elif record.kind == Report.__name__ and record.site in unreadable_study.consented:  # it frees the proposer's quota
+        unreadable_study = replace(unreadable_study, reported=tuple(sorted({*unreadable_study.reported, record.site})))
+    elif record.kind == Start.__name__ and record.site == unreadable_study.proposer:
+        unreadable_study = replace(unreadable_study, is_started=True)
+    elif record.kind == Stop.__name__ and record.site == unreadable_study.proposer:
+        unreadable_study = replace(unreadable_study, is_stopped=True)
+
+    if unreadable_study == board.other_versions[record.study]:
         return board
-    return replace(board, other_versions={**board.other_versions, record.study: other})
+    return replace(board, other_versions={**board.other_versions, record.study: unreadable_study})
 
 
 def _note_ignored_report(board: Board, record: BoardRecord, defect: ReportDefect) -> Board:
@@ -312,25 +334,31 @@ def _set_study(board: Board, study: BoardStudy) -> Board:
 def _apply_proposal(board: Board, record: BoardRecord, proposal: Proposal) -> Board:
     proposed = read_proposal(board.federation, record)
     require(proposed.version == board.federation.newest, "the proposal is for an earlier version of the federation")
-    _validate_room(board, proposed)
+    _validate_name_and_open_count(board, proposed)
     if proposal.start is not None and proposal.start.study:
         _validate_origin(proposal, board.find_study(proposal.start.study))
 
     return _set_study(board, BoardStudy(proposed))
 
 
-def _validate_room(board: Board, proposed: ProposedStudy) -> None:
-    """Check that a proposal's name is free, and that its proposer may open another one."""
+def _validate_name_and_open_count(board: Board, proposed: ProposedStudy) -> None:
+    """Check that a proposal's name is free, and that its proposer has fewer than ``MAX_OPEN_PROPOSALS`` open ones."""
     name = proposed.proposal.name
-    other = board.find_study(name)
+    same_name_study = board.find_study(name)
     # Sites keep a study's results under its name, also those of an old protocol version.
-    is_old_name = any(old.is_old and old.is_started and old.name == name for old in board.other_versions.values())
-    require((other is None or other.cancellation) and not is_old_name, f"there is already a study {name}")
+    is_old_name = any(
+        unreadable.is_old and unreadable.is_started and unreadable.name == name
+        for unreadable in board.other_versions.values()
+    )
+    require(
+        (same_name_study is None or same_name_study.cancellation) and not is_old_name,
+        f"there is already a study {name}",
+    )
 
-    waiting = sum(
+    num_open = sum(
         study.is_open and study.proposed.record.site == proposed.record.site for study in board.studies.values()
     )
-    require(waiting < MAX_OPEN_PROPOSALS, f"{proposed.proposer} already has {waiting} open proposals")
+    require(num_open < MAX_OPEN_PROPOSALS, f"{proposed.proposer} already has {num_open} open proposals")
 
 
 def _validate_origin(proposal: Proposal, earlier: BoardStudy | None) -> None:
@@ -338,7 +366,8 @@ def _validate_origin(proposal: Proposal, earlier: BoardStudy | None) -> None:
     require(
         earlier is not None
         and earlier.proposed.proposal.rounds
-        # Otherwise the first site to report could pass off any weights as the study's.
+        # More than half of min_sites must have reported, or the first site to report could pass off any weights as
+        # the study's model.
         and 2 * len(earlier.reports) > earlier.proposed.proposal.min_sites
         and find_reported_model(earlier.reports) == proposal.start_digest
         and earlier.proposed.proposal.genesis.model == proposal.genesis.model,
@@ -347,16 +376,19 @@ def _validate_origin(proposal: Proposal, earlier: BoardStudy | None) -> None:
 
 
 def _apply_consent(board: Board, record: BoardRecord, consent: Consent) -> Board:
+    """Add a site's consent to an open study. Each site answers once, and no two sites may name the same node key."""
     study = _get_study(board, consent.study)
     read_consent(study.proposed, record)
 
-    name = study.proposed.version.get_card(record.site).name
-    require(study.is_open, f"the consent of {name} is too late")
-    require(name not in study.consents and name not in study.statuses, f"{name} has already answered")
+    site_name = study.proposed.version.get_card(record.site).name
+    require(study.is_open, f"the consent of {site_name} is too late")
+    require(site_name not in study.consents and site_name not in study.statuses, f"{site_name} has already answered")
 
-    taken = {key for other in study.consents.values() for key in decode_body(Consent, other).node_keys}
-    require(taken.isdisjoint(consent.node_keys), f"{name} names the key of another site's node")
-    return _set_study(board, replace(study, consents={**study.consents, name: record}))
+    used_node_keys = {
+        key for other_record in study.consents.values() for key in decode_body(Consent, other_record).node_keys
+    }
+    require(used_node_keys.isdisjoint(consent.node_keys), f"{site_name} names the key of another site's node")
+    return _set_study(board, replace(study, consents={**study.consents, site_name: record}))
 
 
 def _apply_start(board: Board, record: BoardRecord, start: Start) -> Board:
@@ -369,22 +401,27 @@ def _apply_start(board: Board, record: BoardRecord, start: Start) -> Board:
 
 
 def _apply_status(board: Board, record: BoardRecord, status: Status) -> Board:
+    """Store a site's status in a study. Only the status ``running`` can be replaced, and only by a final one."""
     study = _get_study(board, status.study)
-    name = study.proposed.version.get_card(record.site).name
+    site_name = study.proposed.version.get_card(record.site).name
     validate_text("the reason", status.reason)
-    require(name in study.proposed.proposal.sites, f"{name} is not invited")
+    require(site_name in study.proposed.proposal.sites, f"{site_name} is not invited")
 
-    before = study.statuses.get(name)
+    previous_status = study.statuses.get(site_name)
     is_final = status.state != "running"
-    require(before is None or (before.state == "running" and is_final), f"{name} cannot change its status any more")
+    require(
+        previous_status is None or (previous_status.state == "running" and is_final),
+        f"{site_name} cannot change its status any more",
+    )
     if status.state in ("running", "finished"):
-        require(study.started and name in study.started.consents, f"the study has not started with {name}")
+        require(study.started and site_name in study.started.consents, f"the study has not started with {site_name}")
 
-    final = (*study.final, record) if is_final else study.final
-    return _set_study(board, replace(study, statuses={**study.statuses, name: status}, final=final))
+    final_records = (*study.final, record) if is_final else study.final
+    return _set_study(board, replace(study, statuses={**study.statuses, site_name: status}, final=final_records))
 
 
 def _apply_stop(board: Board, record: BoardRecord, stop: Stop) -> Board:
+    """Apply a proposer's Stop, which cancels an open study or stops a running one."""
     study = _get_study(board, stop.study)
     validate_text("the reason", stop.reason)
     require(record.site == study.proposed.record.site, "only its proposer can end a study")
@@ -396,31 +433,42 @@ def _apply_stop(board: Board, record: BoardRecord, stop: Stop) -> Board:
 
 
 def _apply_report(board: Board, record: BoardRecord) -> Board:
+    """Add a site's report to a started study. A second report, or one after the site's final status, is ignored."""
     study = _get_study(board, record.study)
     if study.started is None:
         raise IgnoredReportError("from a site without a part")
     report = read_report(study.started, record)
 
-    name = study.proposed.version.get_card(record.site).name
-    has_ended = name in study.statuses and study.statuses[name].state != "running"
-    if name in study.reports or has_ended:
+    site_name = study.proposed.version.get_card(record.site).name
+    has_ended = site_name in study.statuses and study.statuses[site_name].state != "running"
+    if site_name in study.reports or has_ended:
         raise IgnoredReportError("late")
-    return _set_study(board, replace(study, reports={**study.reports, name: report}, final=(*study.final, record)))
+    return _set_study(board, replace(study, reports={**study.reports, site_name: report}, final=(*study.final, record)))
 
 
 def _apply_change(board: Board, record: BoardRecord, change: Change) -> Board:
-    """Count a member's own approval. A change that already has its quorum restores a version on a new board."""
-    current = board.federation.newest
-    validate_change(current, change)
+    """Count approvals of the federation's next version, and switch to that version once they reach the quorum.
 
-    if not has_quorum(current, change):
-        require([item.site for item in change.approvals] == [record.site], "a member publishes only its own approval")
+    Normally a record carries only its sender's approval. A record that carries a whole quorum takes effect at once;
+    sites publish such records to restore a stored version on a board whose topic was replaced.
+    """
+    current_version = board.federation.newest
+    validate_change(current_version, change)
+
+    if not has_quorum(current_version, change):
+        require(
+            [approved.site for approved in change.approvals] == [record.site],
+            "a member publishes only its own approval",
+        )
         approvals = {**board.approvals, record.site: change}
-        equal = (item.approvals[0] for _, item in sorted(approvals.items()) if item.version == change.version)
-        change = Change(change.version, tuple(equal))
-        if not has_quorum(current, change):
+        same_version_approvals = (
+            approved.approvals[0] for _, approved in sorted(approvals.items()) if approved.version == change.version
+        )
+        change = Change(change.version, tuple(same_version_approvals))
+        if not has_quorum(current_version, change):
             return replace(board, approvals=approvals)
 
+    # The change has its quorum. Open proposals were made for the previous members, so they are cancelled.
     studies = {
         key: replace(study, cancellation="the members have changed") if study.is_open else study
         for key, study in board.studies.items()
@@ -429,7 +477,7 @@ def _apply_change(board: Board, record: BoardRecord, change: Change) -> Board:
     return replace(board, federation=federation, studies=studies, approvals={}, charges=())
 
 
-_KINDS: dict[str, tuple[type[Any], Callable[[Board, BoardRecord, Any], Board]]] = {
+_HANDLERS_BY_KIND: dict[str, tuple[type[Any], Callable[[Board, BoardRecord, Any], Board]]] = {
     "Proposal": (Proposal, _apply_proposal),
     "Consent": (Consent, _apply_consent),
     "Start": (Start, _apply_start),

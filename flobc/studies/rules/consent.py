@@ -203,24 +203,28 @@ def derive_node_seed(identity: Identity, study: bytes, role: Literal["trainer", 
 def compute_spent(participations: Iterable[Participation], dataset: str, delta: float) -> float:
     """Return the epsilon that is spent or reserved on a data set; infinity after any use without noise (STUDY-10).
 
-    The squares of the privacy losses add up (Dong, Roth and Su 2022, corollary 2).
+    An update with the noise multiplier s has the privacy loss 1 / s. The squares of the losses of all updates add up
+    (Dong, Roth and Su 2022, corollary 2).
 
     Args:
         participations: The site's answers to studies, on any data set.
         dataset: The name of the data set whose studies count.
         delta: The delta at which the epsilon holds.
     """
-    charged = [item for item in participations if item.dataset == dataset and (item.updates or item.is_scored_on)]
-    if any(item.is_scored_on or not item.noise for item in charged):
+    charged_studies = [
+        item for item in participations if item.dataset == dataset and (item.updates or item.is_scored_on)
+    ]
+    if any(item.is_scored_on or not item.noise for item in charged_studies):
         return inf
 
-    loss = sqrt(fsum(item.updates * (PPM / item.noise) ** 2 for item in charged))
+    loss = sqrt(fsum(item.updates * (PPM / item.noise) ** 2 for item in charged_studies))
+    # All studies together cost as much as a single update with the noise multiplier 1 / loss.
     return compute_epsilon(1, 1 / loss, delta) if loss else 0.0
 
 
 def compute_spent_with(state: SiteState, study: ProposedStudy, delta: float) -> float:
     """Return the epsilon of a study's data set if the site consented to this unanswered study too."""
-    reserved = _reserve(study, _get_name(state, study))
+    reserved = _reserve_privacy(study, _get_name(state, study))
     return compute_spent((*state.participations, reserved), study.proposal.dataset, delta)
 
 
@@ -231,10 +235,10 @@ def compute_trainer_budget(study: ProposedStudy) -> float | None:
 
 def find_refusal(site: Site, state: SiteState, study: ProposedStudy) -> str | None:
     """Return why not even a steward can approve the study, or None. The site publishes this reason."""
-    name = study.proposal.dataset
-    dataset = site.policy.datasets.get(name)
+    dataset_name = study.proposal.dataset
+    dataset = site.policy.datasets.get(dataset_name)
     if dataset is None:
-        return f"the site has no data set {name}"
+        return f"the site has no data set {dataset_name}"
     if study.proposal.files and not site.runs_code:
         return "the site has no sandbox, so it runs only studies without code"
     if any(item.name == study.proposal.name and (item.proof or not item.end) for item in state.participations):
@@ -243,30 +247,33 @@ def find_refusal(site: Site, state: SiteState, study: ProposedStudy) -> str | No
     if _is_trainer(state, study):
         return _find_training_refusal(state, study, dataset)
     if dataset.epsilon is not None:
-        return f"{name} has a privacy budget, but a report has no noise"
+        return f"{dataset_name} has a privacy budget, but a report has no noise"
     return None
 
 
 def _find_training_refusal(state: SiteState, study: ProposedStudy, dataset: DatasetPolicy) -> str | None:
     """Return why the data set's policy forbids this training, or None."""
-    name = study.proposal.dataset
+    dataset_name = study.proposal.dataset
     params = study.proposal.genesis.params
     if dataset.require_secure_aggregation and get_protection(params).validators_read_updates:
-        return f"{name} is only for studies with --secure-aggregation"
+        return f"{dataset_name} is only for studies with --secure-aggregation"
 
     trainer_budget = compute_trainer_budget(study)
     if trainer_budget is None:
-        return None if dataset.epsilon is None else f"{name} has a privacy budget, but the study adds no noise"
+        return None if dataset.epsilon is None else f"{dataset_name} has a privacy budget, but the study adds no noise"
     if count_affordable(params.privacy, trainer_budget) != study.proposal.rounds:
         return "with this noise and delta, no epsilon limits a trainer to the study's rounds"
 
     if dataset.epsilon is None:
         return None
-    if compute_spent(state.participations, name, dataset.delta) == inf:
-        return f"{name} has a privacy budget, but was already used without noise"
-    total = compute_spent_with(state, study, dataset.delta)
-    if total > dataset.epsilon:
-        return f"the study would raise the epsilon of {name} to {total:.4g}, but its budget is {dataset.epsilon:g}"
+    if compute_spent(state.participations, dataset_name, dataset.delta) == inf:
+        return f"{dataset_name} has a privacy budget, but was already used without noise"
+    total_epsilon = compute_spent_with(state, study, dataset.delta)
+    if total_epsilon > dataset.epsilon:
+        return (
+            f"the study would raise the epsilon of {dataset_name} to {total_epsilon:.4g}, "
+            f"but its budget is {dataset.epsilon:g}"
+        )
     return None
 
 
@@ -276,9 +283,10 @@ def list_trainings(state: SiteState) -> list[Participation]:
 
 
 def find_conflicts(site: Site, state: SiteState, board: Board, study: ProposedStudy) -> dict[bytes, str]:
-    """Return the studies with which an unanswered one can reveal masked updates: a clause by id (STUDY-27).
+    """Return the studies whose sums, together with those of an unanswered study, can reveal masked updates (STUDY-27).
 
-    All data sets count, because the site cannot know which of them share patients, here or at other sites.
+    The result has a clause about each such study, by its id. Studies on all data sets count, because the site cannot
+    know which data sets share patients, here or at other sites.
     """
     if not _is_trainer(state, study):
         return {}
@@ -286,21 +294,26 @@ def find_conflicts(site: Site, state: SiteState, board: Board, study: ProposedSt
     check = site.checks.get(study.id)
 
     clauses = {}
-    for item in list_trainings(state):
-        has_other_data = check is not None and check.data not in ("", item.data)
-        clauses[item.study] = describe_conflict(terms, item.sums, item.name, has_other_data=has_other_data)
+    for training in list_trainings(state):
+        has_other_data = check is not None and check.data not in ("", training.data)
+        clauses[training.study] = describe_conflict(terms, training.sums, training.name, has_other_data=has_other_data)
 
-    # The sums of the other sites alone expose this one, so the decision must not be left to their stewards.
+    # Studies in which this site took no part count too. Their sums can be subtracted from this study's sums, which
+    # exposes this site's update. So this site's own steward must decide, not only the stewards of the other sites.
     if terms.is_masked:
         trainers = set(terms.trainers)
-        for study_id, other in board.studies.items():
-            if study_id not in clauses and other.started and trainers.intersection(other.started.trainers):
-                proposal = other.proposed.proposal
-                other_terms = replace(build_sum_terms(proposal), trainers=other.started.trainers)
+        for study_id, board_study in board.studies.items():
+            if study_id not in clauses and board_study.started and trainers.intersection(board_study.started.trainers):
+                proposal = board_study.proposed.proposal
+                other_terms = replace(build_sum_terms(proposal), trainers=board_study.started.trainers)
                 clauses[study_id] = describe_conflict(terms, other_terms, proposal.name)
-        for study_id, unreadable in board.other_versions.items():
-            if study_id not in clauses and unreadable.is_started and trainers.intersection(unreadable.sites):
-                clauses[study_id] = describe_conflict(terms, SumTerms(), unreadable.name)
+        for study_id, unreadable_study in board.other_versions.items():
+            if (
+                study_id not in clauses
+                and unreadable_study.is_started
+                and trainers.intersection(unreadable_study.sites)
+            ):
+                clauses[study_id] = describe_conflict(terms, SumTerms(), unreadable_study.name)
 
     return {study_id: clause for study_id, clause in clauses.items() if clause}
 
@@ -323,13 +336,14 @@ def has_forgotten(state: SiteState, board: Board) -> bool:
 
 
 def find_unknown_consent(state: SiteState, board: Board) -> str | None:
-    """Return why only a later release can restore the site's account, or None.
+    """Return a clause if the site has consented to a study of a later protocol version, or else None.
 
-    A former key does not count. Its thief could name a version that no release ever has, and so stop the site for good.
+    Only a later release can tell what that study has cost. A consent under a former key of the site does not count:
+    a thief of that key could name a version that no release will ever have, and so block the site for good.
     """
-    for other in board.other_versions.values():
-        if is_unknown(other.version) and state.key in other.consented:
-            return f"the site has consented to {other.name}, but {other}"
+    for unreadable_study in board.other_versions.values():
+        if is_unknown(unreadable_study.version) and state.key in unreadable_study.consented:
+            return f"the site has consented to {unreadable_study.name}, but {unreadable_study}"
     return None
 
 
@@ -337,29 +351,36 @@ def find_obstacle(site: Site, state: SiteState, board: Board, *, needs_slot: boo
     """Return why the site cannot consent at present, or None."""
     if problem := find_unknown_consent(state, board):
         return problem
-    if old := next(iter(_find_old_forgotten(state, board).values()), None):
+    if old_study := next(iter(_find_old_forgotten(state, board).values()), None):
         return (
-            f"the site's account lacks its consent to {old.name}, so a steward must restore the account. Do so with "
-            f"that study's release, or {old.dataset} counts as used without noise, because {old}"
+            f"the site's account lacks its consent to {old_study.name}, so a steward must restore the account. "
+            f"Do so with that study's release, or {old_study.dataset} counts as used without noise, because {old_study}"
         )
     if has_forgotten(state, board):
         return "the board has consents of this site that its account lacks, so a steward must restore the account"
 
-    if needs_slot and len(_list_slots(state.participations)) >= site.policy.slots:
+    if needs_slot and len(_list_busy_slots(state.participations)) >= site.policy.slots:
         return "the site has no free slot"
     return None
 
 
 def list_unanswered(state: SiteState, board: Board, now_s: int) -> list[ProposedStudy]:
-    """Return the studies that wait for this site. Its stored members count, because a board can omit a change."""
+    """Return the open studies that invite this site, that it has not answered, and whose deadline has not passed.
+
+    A study must be for the site's stored version of the federation, because a board can omit a change of members.
+    """
     version = state.federation.newest
     card = version.find_card(state.key)
     if card is None:
         return []
 
-    current = (item.proposed for item in board.studies.values() if item.is_open and item.proposed.version == version)
-    invited = (study for study in current if card.name in study.proposal.sites)
-    return [study for study in invited if now_s < study.proposal.deadline_s and state.find(study.id) is None]
+    open_studies = (
+        board_study.proposed
+        for board_study in board.studies.values()
+        if board_study.is_open and board_study.proposed.version == version
+    )
+    inviting_studies = (study for study in open_studies if card.name in study.proposal.sites)
+    return [study for study in inviting_studies if now_s < study.proposal.deadline_s and state.find(study.id) is None]
 
 
 def apply_board(site: Site, state: SiteState, board: Board, now_s: int) -> SiteState:
@@ -374,14 +395,15 @@ def apply_board(site: Site, state: SiteState, board: Board, now_s: int) -> SiteS
     Returns:
         The next state. The caller must store it before it publishes a record or starts a node.
     """
-    known = state.federation.versions
-    if board.federation.versions[: len(known)] == known:
+    # Take over the board's versions of the federation only if they extend the stored ones.
+    stored_versions = state.federation.versions
+    if board.federation.versions[: len(stored_versions)] == stored_versions:
         state = replace(state, federation=board.federation)
 
-    for item in state.participations:
-        if item.end is None:
-            state = _advance_participation(state, item, board, now_s)
-    state = _time_slots(state, now_s)
+    for participation in state.participations:
+        if participation.end is None:
+            state = _advance_participation(state, participation, board, now_s)
+    state = _record_slot_times(state, now_s)
 
     # The account may lack privacy that is already spent, so the site consents to nothing until it is restored.
     if has_forgotten(state, board):
@@ -390,21 +412,29 @@ def apply_board(site: Site, state: SiteState, board: Board, now_s: int) -> SiteS
     unanswered = list_unanswered(state, board, now_s)
     state = _answer_all(site, state, board, unanswered, now_s)
     state = _use_approvals(site, state, board, {study.id for study in unanswered})
-    return _time_slots(state, now_s)
+    return _record_slot_times(state, now_s)
 
 
-def _advance_participation(state: SiteState, item: Participation, board: Board, now_s: int) -> SiteState:
+def _advance_participation(state: SiteState, participation: Participation, board: Board, now_s: int) -> SiteState:
     """Return the state after the board's news about a study that has not ended here."""
-    if item.proof is None and _has_used(state, board, item.study):
-        return _end_forgotten(state, item)
-    if not is_current_protocol(item.protocol):
-        return _set(state, _end(item, Status(item.study, "failed", _describe_old(item.protocol))))
+    if participation.proof is None and _board_shows_consent_used(state, board, participation.study):
+        return _end_forgotten(state, participation)
+    if not is_current_protocol(participation.protocol):
+        return _with_participation(
+            state,
+            _mark_ended(
+                participation, Status(participation.study, "failed", _describe_old_protocol(participation.protocol))
+            ),
+        )
 
-    study = board.studies.get(item.study)
-    if item.proof is None:
-        return _set(state, _follow(state, item, study, now_s))
+    study = board.studies.get(participation.study)
+    if participation.proof is None:
+        return _with_participation(state, _advance_unused_consent(state, participation, study, now_s))
     if study is not None and study.stop is not None:
-        return _set(state, _end(item, Status(item.study, "withdrawn", "its proposer stopped the study")))
+        return _with_participation(
+            state,
+            _mark_ended(participation, Status(participation.study, "withdrawn", "its proposer stopped the study")),
+        )
     return state
 
 
@@ -412,43 +442,51 @@ def _answer_all(
     site: Site, state: SiteState, board: Board, unanswered: Iterable[ProposedStudy], now_s: int
 ) -> SiteState:
     """Decline the studies that the policy forbids, and answer those whose check has finished."""
-    answered_before = len(state.participations)
+    num_earlier_answers = len(state.participations)
     for study in unanswered:
         state = _drop_outdated_approval(site, state, board, study)
         if refusal := find_refusal(site, state, study):
             state = decline(state, study, refusal)
         elif study.id in site.checks and _has_its_turn(state, board, study):
-            # Its check was not compared with the consents of this call, so other patients wait for the next one.
-            just_consented = (item for item in state.participations[answered_before:] if item.consent)
+            # Each check was compared with the cohorts of earlier consents, but not with those given in this loop.
+            # So a study whose cohort differs from one of these waits for the next call, which has that comparison.
+            just_consented = (item for item in state.participations[num_earlier_answers:] if item.consent)
             if all(item.cohort == describe_cohort(site.checks[study.id]) for item in just_consented):
                 state = _answer(site, state, board, study, now_s)
     return state
 
 
-def _time_slots(state: SiteState, now_s: int) -> SiteState:
+def _record_slot_times(state: SiteState, now_s: int) -> SiteState:
     """Return the state with the time of each slot that was taken or freed since the last call."""
-    for item in state.participations:
-        if item.slot_taken_s is None and _list_slots([item]):
-            state = _set(state, replace(item, slot_taken_s=now_s))
-        elif item.slot_taken_s is not None and item.slot_freed_s is None and item.end:
-            state = _set(state, replace(item, slot_freed_s=now_s))
+    for participation in state.participations:
+        if participation.slot_taken_s is None and _list_busy_slots([participation]):
+            state = _with_participation(state, replace(participation, slot_taken_s=now_s))
+        elif participation.slot_taken_s is not None and participation.slot_freed_s is None and participation.end:
+            state = _with_participation(state, replace(participation, slot_freed_s=now_s))
     return state
 
 
 def list_to_check(site: Site, state: SiteState, board: Board, now_s: int) -> list[ProposedStudy]:
-    """Return the studies that need a check. Foreign code runs only once it is approved (STUDY-18)."""
+    """Return the studies that the site must try on its data (STUDY-18).
+
+    An unanswered study with foreign code is listed only once a steward or a rule of standing consent has approved it.
+    """
     studies = []
 
     # A started study is checked again if a steward has accepted changed data, or if its report comes from the check.
-    for item in state.participations:
-        is_running = item.has_readable_proof and not item.end and item.study in board.studies
-        if is_running and (state.find_approval(item.study) or not item.has_chain):
-            studies.append(board.studies[item.study].proposed)
+    for participation in state.participations:
+        is_running = participation.has_readable_proof and not participation.end and participation.study in board.studies
+        if is_running and (state.find_approval(participation.study) or not participation.has_chain):
+            studies.append(board.studies[participation.study].proposed)
 
     for study in list_unanswered(state, board, now_s):
         if not _has_its_turn(state, board, study) or find_refusal(site, state, study):
             continue
-        if not study.has_foreign_code or state.find_approval(study.id) or _list_rules(site, state, board, study, now_s):
+        if (
+            not study.has_foreign_code
+            or state.find_approval(study.id)
+            or _list_matching_rules(site, state, board, study, now_s)
+        ):
             studies.append(study)
     return studies
 
@@ -468,23 +506,28 @@ def approve(site: Site, state: SiteState, board: Board, study_id: bytes, now_s: 
     Raises:
         DataError: If the study does not wait for this site, the policy forbids it, or the site cannot consent now.
     """
-    before = state.find(study_id)
-    if before is not None and before.end is None:
+    participation = state.find(study_id)
+    if participation is not None and participation.end is None:
         return state
 
-    study = next((item for item in list_unanswered(state, board, now_s) if item.id == study_id), None)
+    study = next((candidate for candidate in list_unanswered(state, board, now_s) if candidate.id == study_id), None)
     if study is None:
         raise DataError(f"no study with the digest {study_id.hex()[:12]} waits for this site's answer")
     needs_slot = bool(study.proposal.rounds) and _has_its_turn(state, board, study)
     if problem := find_refusal(site, state, study) or find_obstacle(site, state, board, needs_slot=needs_slot):
         raise DataError(problem)
 
-    # Only the first open study of a series is checked when a steward approves them all.
-    series = (key for key, other in board.studies.items() if key == study_id or _is_same_series(study, other.proposed))
-    shown = [site.checks[key] for key in series if key in site.checks]
+    # When a steward approves a whole series, only its first open study has been checked. So the warnings of any
+    # check in the series count as seen.
+    series_ids = (
+        other_id
+        for other_id, other in board.studies.items()
+        if other_id == study_id or _is_same_series(study, other.proposed)
+    )
+    shown_checks = [site.checks[other_id] for other_id in series_ids if other_id in site.checks]
 
     state = _drop_outdated_approval(site, state, board, study)
-    return approve_data(state, study_id, shown, find_conflicts(site, state, board, study))
+    return approve_data(state, study_id, shown_checks, find_conflicts(site, state, board, study))
 
 
 def approve_data(
@@ -509,7 +552,7 @@ def approve_data(
 def describe_wait(site: Site, state: SiteState, board: Board, study: ProposedStudy, now_s: int) -> Wait:
     """Return what an unanswered study waits for at this site."""
     check = site.checks.get(study.id)
-    rules = _list_rules(site, state, board, study, now_s)
+    rules = _list_matching_rules(site, state, board, study, now_s)
     has_standing_consent = bool(rules) and (check is None or _accepts(rules, check, state, study))
 
     if not (state.find_approval(study.id) or has_standing_consent):
@@ -524,21 +567,25 @@ def list_blocking(site: Site, state: SiteState, board: Board, now_s: int) -> lis
 
     Only a steward ends them. Otherwise any member could end a long training by proposing another.
     """
-    if len(_list_slots(state.participations)) < site.policy.slots:
+    if len(_list_busy_slots(state.participations)) < site.policy.slots:
         return []
     waiting_proposers = {study.proposer for study in list_unanswered(state, board, now_s) if study.proposal.rounds}
 
     blocking = []
-    for item in state.participations:
-        if item.end or item.approved_code or item.slot_taken_s is None:
+    for participation in state.participations:
+        if participation.end or participation.approved_code or participation.slot_taken_s is None:
             continue
-        if now_s > item.slot_taken_s + LONG_HOLD_S and waiting_proposers - {item.proposer}:
-            blocking.append(item)
+        if now_s > participation.slot_taken_s + LONG_HOLD_S and waiting_proposers - {participation.proposer}:
+            blocking.append(participation)
     return blocking
 
 
 def _answer(site: Site, state: SiteState, board: Board, study: ProposedStudy, now_s: int) -> SiteState:
-    """Return the state after the check of an unanswered study."""
+    """Return the state after the site has answered a checked study, as far as it can yet.
+
+    With a steward's approval, the site consents if the approval covers the check's findings. With a matching rule of
+    standing consent, it declines after an error, and consents if the rule accepts the check. Otherwise the study waits.
+    """
     check = site.checks[study.id]
     can_consent = not find_obstacle(site, state, board, needs_slot=bool(study.proposal.rounds))
 
@@ -547,19 +594,21 @@ def _answer(site: Site, state: SiteState, board: Board, study: ProposedStudy, no
         if not (approval.covers(check) and can_consent):  # the steward can fix an error, and approve again
             return state
         state = _end_pauses(state, study)
-        item = _build_participation(site, state, board, study)
-        return _set(state, replace(item, approved_code=_name_approval(state, study)))
+        participation = _build_participation(site, state, board, study)
+        return _with_participation(state, replace(participation, approved_code=_identify_approval(state, study)))
 
-    rules = _list_rules(site, state, board, study, now_s)
+    rules = _list_matching_rules(site, state, board, study, now_s)
     if not rules:
         return state
 
-    if any(item.topic not in WITHOUT_VALUES for item in check.doubts):
+    # A finding that depends on patients' values tells the proposer something about them, so it must not be able to
+    # ask again without a steward.
+    if any(finding.topic not in WITHOUT_VALUES for finding in check.doubts):
         state = _pause_proposer(state, study)
     if check.error:
         return decline(state, study, describe_misfit(check.error))
     if can_consent and _accepts(rules, check, state, study):
-        return _set(state, _build_participation(site, state, board, study))
+        return _with_participation(state, _build_participation(site, state, board, study))
     return state
 
 
@@ -578,25 +627,41 @@ def _end_pauses(state: SiteState, study: ProposedStudy) -> SiteState:
     return replace(state, pauses=pauses, unfit={**state.unfit, dataset: unfit})
 
 
-def _use_approvals(site: Site, state: SiteState, board: Board, unanswered: set[bytes]) -> SiteState:
-    """Return the state in which approved data has replaced changed data, and only pending approvals remain."""
-    pending = []
+def _use_approvals(site: Site, state: SiteState, board: Board, unanswered_ids: set[bytes]) -> SiteState:
+    """Apply the stewards' approvals of changed data sets, and drop the approvals that are used up or void.
+
+    An approval is void if its study is no longer open here, or if the check has findings that it does not cover. It
+    stays pending while its study is unanswered or unchecked. Otherwise the study continues with the checked data, or
+    fails if the site's validator may not score on that data.
+    """
+    pending_approvals = []
     for approval in state.approved:
-        study = approval.study
-        item = state.find(study)
-        check = site.checks.get(study)
-        is_open = study in unanswered if item is None else item.end is None
+        study_id = approval.study
+        participation = state.find(study_id)
+        check = site.checks.get(study_id)
+        is_open = study_id in unanswered_ids if participation is None else participation.end is None
         if not is_open or (check is not None and not approval.covers(check)):
             continue
 
-        if item is None or check is None or study not in board.studies:
-            pending.append(approval)
-        elif item.consent and item.consent.validator and not may_validate(site.policy.datasets[item.dataset], check):
-            state = _set(state, _end(item, Status(study, "failed", "its data changed, so it cannot validate any more")))
+        if participation is None or check is None or study_id not in board.studies:
+            pending_approvals.append(approval)
+        elif (
+            participation.consent
+            and participation.consent.validator
+            and not may_validate(site.policy.datasets[participation.dataset], check)
+        ):
+            state = _with_participation(
+                state,
+                _mark_ended(
+                    participation, Status(study_id, "failed", "its data changed, so it cannot validate any more")
+                ),
+            )
         else:
-            exposure = find_exposure(state, board, board.studies[study].proposed, check.data)
-            state = _set(state, replace(item, data=check.data, cohort=describe_cohort(check), exposure=exposure))
-    return replace(state, approved=tuple(pending))
+            exposure = find_exposure(state, board, board.studies[study_id].proposed, check.data)
+            state = _with_participation(
+                state, replace(participation, data=check.data, cohort=describe_cohort(check), exposure=exposure)
+            )
+    return replace(state, approved=tuple(pending_approvals))
 
 
 def _is_same_series(first: ProposedStudy, second: ProposedStudy) -> bool:
@@ -605,19 +670,20 @@ def _is_same_series(first: ProposedStudy, second: ProposedStudy) -> bool:
 
 
 def _has_its_turn(state: SiteState, board: Board, study: ProposedStudy) -> bool:
-    """Return whether the earlier studies of its series have ended here.
+    """Return whether all earlier studies of this study's series have ended here. Without a series, return True.
 
-    Sites that filled their slots with different studies of a series would wait for each other.
+    The sites run a series in order, because sites that filled their slots with different studies of it would wait for
+    each other.
     """
     if not study.proposal.series:
         return True
 
-    for other in board.studies.values():
-        if other.proposed.id == study.id:
+    for earlier_study in board.studies.values():
+        if earlier_study.proposed.id == study.id:
             break
-        item = state.find(other.proposed.id)
-        is_pending = other.is_open if item is None else item.end is None
-        if is_pending and _is_same_series(study, other.proposed):
+        participation = state.find(earlier_study.proposed.id)
+        is_pending = earlier_study.is_open if participation is None else participation.end is None
+        if is_pending and _is_same_series(study, earlier_study.proposed):
             return False
     return True
 
@@ -628,14 +694,14 @@ def decline(state: SiteState, study: ProposedStudy, reason: str) -> SiteState:
     Raises:
         DataError: If the reason is not one line, or too long for a record.
     """
-    item = state.find(study.id) or _reserve(study, _get_name(state, study))
-    if item.consent is None:
-        return _set(state, _end(item, Status(study.id, "declined", reason)))
+    participation = state.find(study.id) or _reserve_privacy(study, _get_name(state, study))
+    if participation.consent is None:
+        return _with_participation(state, _mark_ended(participation, Status(study.id, "declined", reason)))
 
-    state = _set(state, _end(item, Status(study.id, "withdrawn", reason)))
+    state = _with_participation(state, _mark_ended(participation, Status(study.id, "withdrawn", reason)))
     for other in state.participations:
-        if (other.dataset, other.approved_code) == (item.dataset, _name_approval(state, study)):
-            state = _set(state, replace(other, approved_code=""))
+        if (other.dataset, other.approved_code) == (participation.dataset, _identify_approval(state, study)):
+            state = _with_participation(state, replace(other, approved_code=""))
     return state
 
 
@@ -651,137 +717,177 @@ def settle(state: SiteState, end: Status, published: int | None) -> SiteState:
     Raises:
         DataError: If the study has not started here, or the status is not final.
     """
-    item = state.find(end.study)
-    if item is None or item.proof is None or end.state == "running":
+    participation = state.find(end.study)
+    if participation is None or participation.proof is None or end.state == "running":
         raise DataError("only a study that has started here can be settled, and only with a final status")
 
-    updates = item.updates if published is None else published
-    return _set(state, replace(_end(item, end), updates=updates))
+    updates = participation.updates if published is None else published
+    return _with_participation(state, replace(_mark_ended(participation, end), updates=updates))
 
 
 def finish(state: SiteState, report: Report, published: int | None, now_s: int) -> SiteState:
     """Return the state after the site has measured a running study's result. See ``settle``."""
     state = settle(state, Status(report.study, "finished"), published)
     item = next(item for item in state.participations if item.study == report.study)
-    return _set(state, replace(item, finished_s=now_s, report=report))
+    return _with_participation(state, replace(item, finished_s=now_s, report=report))
 
 
 def find_exposure(state: SiteState, board: Board, study: ProposedStudy, data: str = "") -> Exposure:
-    """Return what a study's model has seen at the site, if its data set has the digest ``data`` (STUDY-20)."""
-    name = _get_name(state, study)
-    trained_here = [item.proposed for item in board.list_earlier(study) if name in item.trainers]
+    """Return whether a study's model may have been trained on the rows on which this site measures it (STUDY-20).
+
+    The site is external if it trains neither in this study nor in one from which the first model descends. An earlier
+    training has left out the present test rows only if it had the same data, code and seed.
+
+    Args:
+        state: What the site has stored.
+        board: The board, which has the earlier studies.
+        study: The study whose model the site measures.
+        data: The digest of the data set's present files, or an empty text if it is not known yet.
+    """
+    site_name = _get_name(state, study)
+    earlier_trainings = [
+        participation.proposed for participation in board.list_earlier(study) if site_name in participation.trainers
+    ]
 
     def has_same_test_rows(earlier: ProposedStudy) -> bool:
-        item = state.find(earlier.id)
-        if item is None or item.data != data or (item.report and item.report.has_changed_data):
+        participation = state.find(earlier.id)
+        if (
+            participation is None
+            or participation.data != data
+            or (participation.report and participation.report.has_changed_data)
+        ):
             return False
-        return _name_code(earlier) == _name_code(study) and earlier.proposal.seed == study.proposal.seed
+        return _identify_code(earlier) == _identify_code(study) and earlier.proposal.seed == study.proposal.seed
 
     return Exposure(
-        is_external=not trained_here and name not in study.proposal.trainers,
-        may_have_trained=not all(map(has_same_test_rows, trained_here)),
+        is_external=not earlier_trainings and site_name not in study.proposal.trainers,
+        may_have_trained=not all(map(has_same_test_rows, earlier_trainings)),
     )
 
 
 def record_crash(state: SiteState, study: bytes) -> SiteState:
     """Return the state in which a running study has failed because its nodes keep ending. See ``list_pauses``."""
-    state = settle(state, Status(study, "failed", "its nodes keep failing; the site's operator has the details"), None)
+    state = settle(
+        state, Status(study, "failed", "its nodes keep failing; the site's operator has the details"), published=None
+    )
     item = next(item for item in state.participations if item.study == study)
-    return _set(state, replace(item, has_crashed=True))
+    return _with_participation(state, replace(item, has_crashed=True))
 
 
 def list_pauses(state: SiteState, dataset: str) -> dict[str, str]:
-    """Return by member the study since which it has no standing consent for a data set (STUDY-9).
+    """Return the members without standing consent for a data set, each with the study that caused the pause (STUDY-9).
 
     The empty name stands for all members. A pause ends when a steward approves a study of that member.
 
-    A proposer can choose a schema that fits only if no row has a certain value. So each failed check and each crash
-    tells it something about the data, without any noise. It can also keep the slots from the other members.
+    A failed check or a crash causes a pause, because a proposer can choose a schema that fits only if no row has a
+    certain value; each failure then tells it something about the data, without any noise. Holding slots for longer
+    than ``MAX_IDLE_S`` without a result causes a pause too, because it keeps other members' studies out.
     """
     pauses: dict[str, str] = {}
-    idle_s: Counter[str] = Counter()
-    for item in state.participations:
-        if item.dataset != dataset:
+    idle_s_by_proposer: Counter[str] = Counter()
+    for participation in state.participations:
+        if participation.dataset != dataset:
             continue
-        if item.approved_code:
-            pauses = {name: cause for name, cause in pauses.items() if name not in ("", item.proposer)}
-            del idle_s[item.proposer]
+        if participation.approved_code:
+            pauses = {name: cause for name, cause in pauses.items() if name not in ("", participation.proposer)}
+            del idle_s_by_proposer[participation.proposer]
         else:
-            idle_s[item.proposer] += item.idle_s
-        if item.has_crashed or idle_s[item.proposer] > MAX_IDLE_S:
-            pauses.setdefault(item.proposer, item.name)
+            idle_s_by_proposer[participation.proposer] += participation.idle_s
+        if participation.has_crashed or idle_s_by_proposer[participation.proposer] > MAX_IDLE_S:
+            pauses.setdefault(participation.proposer, participation.name)
 
-    forgotten = {"": state.pauses[dataset]} if dataset in state.pauses else {}
-    return pauses | state.unfit.get(dataset, {}) | forgotten
+    pause_for_all = {"": state.pauses[dataset]} if dataset in state.pauses else {}
+    return pauses | state.unfit.get(dataset, {}) | pause_for_all
 
 
 def has_measured_enough(state: SiteState, dataset: str) -> bool:
     """Return whether a steward must decide about the next model that the site would only measure (STUDY-9).
 
-    All proposers count together, because every member reads every report.
+    This is so once the site has measured ``MAX_MEASURED_MODELS`` models on the data set since the last one that a
+    steward approved. The models of all proposers count together, because every member reads every report.
     """
-    measured = 0
-    for item in state.participations:
-        if item.dataset == dataset and item.measures_model and item.consent and (item.report or not item.end):
-            measured = 0 if item.approved_code else measured + 1
-    return measured >= MAX_MEASURED_MODELS
+    num_unreviewed_models = 0
+    for participation in state.participations:
+        if (
+            participation.dataset == dataset
+            and participation.measures_model
+            and participation.consent
+            and (participation.report or not participation.end)
+        ):
+            num_unreviewed_models = 0 if participation.approved_code else num_unreviewed_models + 1
+    return num_unreviewed_models >= MAX_MEASURED_MODELS
 
 
 def describe_departures(study: StartedStudy, board: Board) -> str | None:
     """Return why a running study can get no further block, because sites have left it, or None (STUDY-13)."""
     statuses = board.studies[study.proposed.id].statuses if study.proposed.id in board.studies else {}
     states = {name: statuses[name].state for name in study.trainers if name in statuses}
-    gone = {name for name, state in states.items() if state not in ("running", "finished")}
+    departed_sites = {name for name, state in states.items() if state not in ("running", "finished")}
 
     validators = study.validator_addresses
-    for role, left, needed in (
-        ("sites", len(study.trainers) - len(gone), study.proposed.proposal.min_sites),
-        ("validators", len(validators.keys() - gone), get_quorum(len(validators))),
+    for role, num_remaining, num_needed in (
+        ("sites", len(study.trainers) - len(departed_sites), study.proposed.proposal.min_sites),
+        ("validators", len(validators.keys() - departed_sites), get_quorum(len(validators))),
     ):
-        if left < needed:
-            return f"without {', '.join(sorted(gone))}, the study has {left} of the {needed} {role} that it needs"
+        if num_remaining < num_needed:
+            names = ", ".join(sorted(departed_sites))
+            return f"without {names}, the study has {num_remaining} of the {num_needed} {role} that it needs"
     return None
 
 
 def list_serving(state: SiteState, board: Board, now_s: int) -> list[Participation]:
     """Return the finished studies whose validator must still serve the model to slower sites (STUDY-13)."""
-    serving = {}
-    for item in sorted(state.participations, key=lambda item: item.finished_s):  # of one slot, the newest counts
-        study = board.studies.get(item.study)
-        is_recent = item.finished_s and now_s < item.finished_s + SERVE_S
-        if item.consent and item.consent.validator and is_recent and study and study.is_running:
-            serving[item.consent.slot] = item
+    serving_by_slot = {}
+    # Sorted by the time of finishing, so that the newest study of each slot replaces the older ones.
+    for participation in sorted(state.participations, key=lambda participation: participation.finished_s):
+        study = board.studies.get(participation.study)
+        is_recent = participation.finished_s and now_s < participation.finished_s + SERVE_S
+        if participation.consent and participation.consent.validator and is_recent and study and study.is_running:
+            serving_by_slot[participation.consent.slot] = participation
 
-    busy_slots = _list_slots(item for item in state.participations if item.proof)
-    return [item for slot, item in serving.items() if slot not in busy_slots]
+    busy_slots = _list_busy_slots(participation for participation in state.participations if participation.proof)
+    return [participation for slot, participation in serving_by_slot.items() if slot not in busy_slots]
 
 
 def restore_account(policy: SitePolicy, state: SiteState, board: Board) -> SiteState:
-    """Return the state in which all consents that only the board remembers are ended, and charged in full."""
-    for study, name, consent in list(_list_forgotten(state, board)):
-        item = replace(_reserve(study, name), consent=consent)
-        dataset = policy.datasets.get(item.dataset)
-        if consent.validator and (dataset is None or dataset.validation in (None, dataset.path)):
-            item = replace(item, is_scored_on=True)
-        state = _end_forgotten(state, item)
+    """Return the state in which all consents that only the board remembers are ended, and charged in full.
 
-    for study_id, old in _find_old_forgotten(state, board).items():
-        # Its terms cannot be read, so the site assumes the worst: a training without noise (STUDY-16).
-        unread = Consent(study_id, trainer=bytes(32), validator=None, slot=0)
-        item = Participation(
-            study_id, old.name, old.dataset, noise=0, updates=1, expires_s=0, consent=unread, protocol=old.version
+    The site's account is its record of the privacy that studies have spent. It lacks consents after the site has lost
+    its state, or was restored from a backup.
+    """
+    for study, site_name, consent in list(_list_forgotten(state, board)):
+        participation = replace(_reserve_privacy(study, site_name), consent=consent)
+        dataset = policy.datasets.get(participation.dataset)
+        if consent.validator and (dataset is None or dataset.validation in (None, dataset.path)):
+            participation = replace(participation, is_scored_on=True)
+        state = _end_forgotten(state, participation)
+
+    for study_id, old_study in _find_old_forgotten(state, board).items():
+        # This release cannot read the study, so it assumes the worst case: a training without noise (STUDY-16).
+        # The consent is only a placeholder.
+        placeholder_consent = Consent(study_id, trainer=bytes(32), validator=None, slot=0)
+        participation = Participation(
+            study_id,
+            old_study.name,
+            old_study.dataset,
+            noise=0,
+            updates=1,
+            expires_s=0,
+            consent=placeholder_consent,
+            protocol=old_study.version,
         )
-        state = _end_forgotten(state, item)
+        state = _end_forgotten(state, participation)
     return state
 
 
-def _has_used(state: SiteState, board: Board, study_id: bytes) -> bool:
-    """Return whether the site has published a status in a study that started with it.
+def _board_shows_consent_used(state: SiteState, board: Board, study_id: bytes) -> bool:
+    """Return whether the board has a status of this site in a study that has started with the site's consent.
 
-    It stores its state first. So if the consent is still unused there, the state comes from a backup.
+    The site stores that it has used a consent before it publishes such a status. So if the stored consent is still
+    unused, the state must come from a backup.
     """
-    if (other := board.other_versions.get(study_id)) is not None:
-        return other.is_started and state.key in other.with_status
+    if (unreadable_study := board.other_versions.get(study_id)) is not None:
+        return unreadable_study.is_started and state.key in unreadable_study.with_status
 
     study = board.studies.get(study_id)
     if study is None or study.started is None:
@@ -790,11 +896,15 @@ def _has_used(state: SiteState, board: Board, study_id: bytes) -> bool:
     return name in study.started.consents and name in study.statuses
 
 
-def _end_forgotten(state: SiteState, item: Participation) -> SiteState:
-    """Return the state in which a study has ended without returning any privacy."""
-    if item.is_exact:  # later checks cannot compare their patients with those whose statistics it has published
-        state = replace(state, pauses={**state.pauses, item.dataset: item.name})
-    return _set(state, replace(item, end=Status(item.study, "withdrawn", "the site lost its state")))
+def _end_forgotten(state: SiteState, participation: Participation) -> SiteState:
+    """Return the state in which a study that the site has forgotten is withdrawn, with its privacy still charged."""
+    # The study may have published exact statistics, but the site has lost its cohort, and cannot compare later
+    # studies with it. So the data set's standing consent is paused.
+    if participation.is_exact:
+        state = replace(state, pauses={**state.pauses, participation.dataset: participation.name})
+    return _with_participation(
+        state, replace(participation, end=Status(participation.study, "withdrawn", "the site lost its state"))
+    )
 
 
 def list_running(state: SiteState) -> list[StartedStudy]:
@@ -812,44 +922,55 @@ def list_unpublished(site: Site, state: SiteState, board: Board) -> Iterator[Boa
             yield sign_record(site.identity, state.federation.id, body)
 
 
-def _find_unpublished(item: Participation, study: BoardStudy, key: bytes) -> Consent | Report | Status | None:
-    """Return the next record that the site owes the board for a study, or None."""
-    card = study.proposed.version.find_card(key)
+def _find_unpublished(
+    participation: Participation, study: BoardStudy, site_key: bytes
+) -> Consent | Report | Status | None:
+    """Return the next record that the site owes the board for a study, or None.
+
+    The order is: its consent, the status ``running``, its report, and its final status.
+    """
+    card = study.proposed.version.find_card(site_key)
     if card is None:  # the study knows only the site's former key
         return None
-    name = card.name
-    if name in study.statuses and study.statuses[name].state != "running":
+    site_name = card.name
+    if site_name in study.statuses and study.statuses[site_name].state != "running":
         return None
 
-    if item.proof is None:
-        if item.end is not None:
-            return item.end
-        return item.consent if study.is_open and name not in study.consents else None
+    if participation.proof is None:
+        if participation.end is not None:
+            return participation.end
+        return participation.consent if study.is_open and site_name not in study.consents else None
 
-    if study.started is None or name not in study.started.consents:
+    if study.started is None or site_name not in study.started.consents:
         return None
-    if item.report is not None and name not in study.reports:  # after the final status, it would be late
-        return item.report
-    if item.end is not None:
-        return item.end
-    return None if name in study.statuses else Status(item.study, "running")
+    if participation.report is not None and site_name not in study.reports:  # after the final status, it would be late
+        return participation.report
+    if participation.end is not None:
+        return participation.end
+    return None if site_name in study.statuses else Status(participation.study, "running")
 
 
-def _follow(state: SiteState, item: Participation, study: BoardStudy | None, now_s: int) -> Participation:
-    """Return an unused consent after the board's news: used for the Start, given up, or as it was."""
-    if now_s >= item.expires_s:
+def _advance_unused_consent(
+    state: SiteState, participation: Participation, study: BoardStudy | None, now_s: int
+) -> Participation:
+    """Return a participation with an unused consent after the board's news about its study.
+
+    If the study has started with this consent, the participation gets the proof of the start. If the consent can no
+    longer be used, it is withdrawn. While the study is open or missing from the board, nothing changes.
+    """
+    if now_s >= participation.expires_s:
         reason = "the consent has expired"
     elif study is None or study.is_open:
-        return item
+        return participation
     elif study.started is None or study.stop is not None:
         reason = "the study was cancelled"
-    elif study.started.consents.get(study.proposed.version.get_card(state.key).name) != item.consent:
+    elif study.started.consents.get(study.proposed.version.get_card(state.key).name) != participation.consent:
         reason = "the study started without this site"
     elif not _has_only_members(study.started, state.federation):
         reason = "a site of the study is no longer a member"
     else:
-        return replace(item, proof=build_proof(state.federation, study.started))
-    return _end(item, Status(item.study, "withdrawn", reason))
+        return replace(participation, proof=build_proof(state.federation, study.started))
+    return _mark_ended(participation, Status(participation.study, "withdrawn", reason))
 
 
 def _has_only_members(study: StartedStudy, federation: FederationFile) -> bool:
@@ -857,22 +978,22 @@ def _has_only_members(study: StartedStudy, federation: FederationFile) -> bool:
     return all(federation.newest.find_card(card.key) for card in study.proposed.version.cards if card.name in names)
 
 
-def _end(item: Participation, status: Status) -> Participation:
-    """Return the ended participation. It costs nothing if no chain has started."""
+def _mark_ended(participation: Participation, status: Status) -> Participation:
+    """Return the participation with this final status, unless it has one. A study that never started costs nothing."""
     validate_text("the reason", status.reason)
     require(len(encode(status)) <= MAX_REASON_BYTES, "the reason is too long")
 
-    if item.end is not None:
-        return item
-    if item.proof is None:
-        return replace(item, end=status, updates=0, is_scored_on=False)
-    return replace(item, end=status)
+    if participation.end is not None:
+        return participation
+    if participation.proof is None:
+        return replace(participation, end=status, updates=0, is_scored_on=False)
+    return replace(participation, end=status)
 
 
-def _reserve(study: ProposedStudy, name: str) -> Participation:
-    """Return a participation of the site ``name`` that is charged for all rounds, but has no answer yet."""
+def _reserve_privacy(study: ProposedStudy, site_name: str) -> Participation:
+    """Return a participation that is charged for all rounds in which this site would train, but has no answer yet."""
     proposal = study.proposal
-    updates = proposal.rounds if name in proposal.trainers else 0
+    updates = proposal.rounds if site_name in proposal.trainers else 0
     return Participation(
         study=study.id,
         name=proposal.name,
@@ -885,7 +1006,7 @@ def _reserve(study: ProposedStudy, name: str) -> Participation:
         protocol=proposal.genesis.version,
         sums=build_sum_terms(proposal),
         proposer=study.proposer,
-        measures_model=_only_measures_model(study, name),
+        measures_model=_only_measures_model(study, site_name),
     )
 
 
@@ -893,7 +1014,7 @@ def _only_measures_model(study: ProposedStudy, name: str) -> bool:
     return study.proposal.kind != "description" and name not in study.proposal.trainers
 
 
-def _describe_old(protocol: int) -> str:
+def _describe_old_protocol(protocol: int) -> str:
     return f"the study has {describe_protocol(protocol)}"
 
 
@@ -902,42 +1023,47 @@ def _build_participation(site: Site, state: SiteState, board: Board, study: Prop
     dataset = site.policy.datasets[study.proposal.dataset]
     check = site.checks[study.id]
     card = study.version.get_card(state.key)
-    item = _reserve(study, card.name)
+    participation = _reserve_privacy(study, card.name)
 
-    validates = bool(card.address and item.updates) and may_validate(dataset, check)
-    trainer = Identity.from_seed(derive_node_seed(site.identity, study.id, "trainer")).public_key
-    validator = Identity.from_seed(derive_node_seed(site.identity, study.id, "validator")).public_key
+    validates = bool(card.address and participation.updates) and may_validate(dataset, check)
+    trainer_key = Identity.from_seed(derive_node_seed(site.identity, study.id, "trainer")).public_key
+    validator_key = Identity.from_seed(derive_node_seed(site.identity, study.id, "validator")).public_key
 
-    taken = _list_slots(state.participations)
-    slot = next(slot for slot in count() if slot not in taken) if item.has_chain else 0
+    busy_slots = _list_busy_slots(state.participations)
+    slot = next(slot for slot in count() if slot not in busy_slots) if participation.has_chain else 0
 
     return replace(
-        item,
-        consent=Consent(study.id, trainer, validator if validates else None, slot),
-        is_scored_on=item.is_scored_on or (validates and dataset.validation_path == dataset.path),
+        participation,
+        consent=Consent(study.id, trainer_key, validator_key if validates else None, slot),
+        is_scored_on=participation.is_scored_on or (validates and dataset.validation_path == dataset.path),
         data=check.data,
         cohort=describe_cohort(check),
         exposure=find_exposure(state, board, study, check.data),
     )
 
 
-def _list_rules(site: Site, state: SiteState, board: Board, study: ProposedStudy, now_s: int) -> list[Rule]:
-    """Return the rules of standing consent that a proposal matches."""
-    name = study.proposal.dataset
-    dataset = site.policy.datasets.get(name)
+def _list_matching_rules(site: Site, state: SiteState, board: Board, study: ProposedStudy, now_s: int) -> list[Rule]:
+    """Return the rules of standing consent by which the site may consent to a proposal without its steward.
+
+    The list is empty whenever a steward must decide: the deadline is far away, the proposer is paused or has used its
+    quota, the site has measured too many models, or the study conflicts with an earlier one.
+    """
+    dataset_name = study.proposal.dataset
+    dataset = site.policy.datasets.get(dataset_name)
     if dataset is None or study.proposal.deadline_s > now_s + MAX_STANDING_S:
         return []
 
     card = study.version.get_card(state.key)
-    if list_pauses(state, name).keys() & {"", study.proposer}:
+    if list_pauses(state, dataset_name).keys() & {"", study.proposer}:  # the empty name stands for all members
         return []
-    if _only_measures_model(study, card.name) and has_measured_enough(state, name):
+    if _only_measures_model(study, card.name) and has_measured_enough(state, dataset_name):
         return []
     if has_used_quota(state, study, now_s):
         return []
 
-    approval = (name, _name_approval(state, study))
-    is_reviewed = any((item.dataset, item.approved_code) == approval for item in state.participations)
+    approval_key = (dataset_name, _identify_approval(state, study))
+    is_reviewed = any((item.dataset, item.approved_code) == approval_key for item in state.participations)
+    # A validator that scores on the training data publishes losses without noise, which no ``max_epsilon`` covers.
     has_exact_losses = bool(card.address) and dataset.validation_path == dataset.path
     rules = [
         rule
@@ -950,21 +1076,25 @@ def _list_rules(site: Site, state: SiteState, board: Board, study: ProposedStudy
 
 
 def has_used_quota(state: SiteState, study: ProposedStudy, now_s: int) -> bool:
-    """Return whether the proposer has had its week's share of standing consent (STUDY-9).
+    """Return whether this study would exceed its proposer's weekly quota of standing consent (STUDY-9).
 
-    Each report frees a study's quota on the board, so a site that always consents would lift that bound.
+    The board's own quota is not enough. Each report frees a study's charge there, so a site that consents by itself
+    would let a proposer fill the board without limit.
     """
-    recent = (
+    recent_proposals = (
         item.proof.proposal
         for item in state.participations
         if item.proof and item.finished_s and now_s < item.finished_s + QUOTA_S
     )
-    own_proposals = (record for record in (*recent, study.record) if record.site == study.record.site)
-    return sum(map(count_charge, own_proposals)) > QUOTA_BYTES
+    proposer_records = (record for record in (*recent_proposals, study.record) if record.site == study.record.site)
+    return sum(map(count_charge, proposer_records)) > QUOTA_BYTES
 
 
 def _is_start_agreed(board: Board, study: ProposedStudy, min_sites: int) -> bool:
-    """Return whether this many sites have reported the earlier model, because chosen weights can probe the data."""
+    """Return whether at least ``min_sites`` sites have reported the study's first model, or it has no earlier model.
+
+    Otherwise the proposer may have chosen the weights, and chosen weights can probe the data.
+    """
     start = study.proposal.start
     if start is None:
         return True
@@ -983,19 +1113,19 @@ def _accepts(rules: Iterable[Rule], check: Check, state: SiteState, study: Propo
     return any(not trains_without_noise or check.trained >= rule.min_examples for rule in rules)
 
 
-def _name_code(study: ProposedStudy) -> str:
+def _identify_code(study: ProposedStudy) -> str:
     """Identify a study's code. The task's name and the schema count too: they choose what runs and what it reads."""
     genesis = study.proposal.genesis
     return f"{genesis.code.hex()} {sha256(study.proposal.schema).hexdigest()} {genesis.task}"
 
 
-def _name_approval(state: SiteState, study: ProposedStudy) -> str:
+def _identify_approval(state: SiteState, study: ProposedStudy) -> str:
     """Identify what a steward approves. A steward who lets the site measure has not agreed to publish updates."""
     prefix = "" if _is_trainer(state, study) else "only to measure "
-    return prefix + _name_code(study)
+    return prefix + _identify_code(study)
 
 
-def _list_slots(participations: Iterable[Participation]) -> set[int]:
+def _list_busy_slots(participations: Iterable[Participation]) -> set[int]:
     return {item.consent.slot for item in participations if item.consent and item.has_chain and item.end is None}
 
 
@@ -1013,27 +1143,30 @@ def _list_own_names(state: SiteState, board: Board) -> set[str]:
 
 
 def _list_forgotten(state: SiteState, board: Board) -> Iterator[tuple[ProposedStudy, str, Consent]]:
-    known = {item.study for item in state.participations if item.consent is not None}
-    names = _list_own_names(state, board)
+    """Yield each consent under this site's name that only the board has, with its study and that name."""
+    remembered_ids = {item.study for item in state.participations if item.consent is not None}
+    own_names = _list_own_names(state, board)
     for study in board.studies.values():
         for name, record in study.consents.items():
-            if name in names and study.proposed.id not in known:
+            if name in own_names and study.proposed.id not in remembered_ids:
                 yield study.proposed, name, decode_body(Consent, record)
 
 
 def _find_old_forgotten(state: SiteState, board: Board) -> dict[bytes, OtherVersion]:
     """Return by id the studies of old protocol versions with a consent under the site's name that its state lacks."""
-    known = {item.study for item in state.participations if item.consent is not None}
-    names = _list_own_names(state, board)
-    keys = {card.key for version in board.federation.versions for card in version.cards if card.name in names}
+    remembered_ids = {item.study for item in state.participations if item.consent is not None}
+    own_names = _list_own_names(state, board)
+    own_keys = {card.key for version in board.federation.versions for card in version.cards if card.name in own_names}
     return {
-        study: other
-        for study, other in board.other_versions.items()
-        if other.is_old and study not in known and not keys.isdisjoint(other.consented)
+        study_id: unreadable_study
+        for study_id, unreadable_study in board.other_versions.items()
+        if unreadable_study.is_old
+        and study_id not in remembered_ids
+        and not own_keys.isdisjoint(unreadable_study.consented)
     }
 
 
-def _set(state: SiteState, item: Participation) -> SiteState:
+def _with_participation(state: SiteState, item: Participation) -> SiteState:
     """Return the state with this participation, in the place of the study's earlier one if there is one."""
     by_study = {each.study: each for each in (*state.participations, item)}
     return replace(state, participations=tuple(by_study.values()))

@@ -43,7 +43,7 @@ def may_validate(dataset: DatasetPolicy, check: Check) -> bool:
     if check.figures and check.figures.outcome and not dataset.validation:
         class_counts = [cell.count for cell in check.figures.outcome.cells if cell.count]
 
-    # Of two classes, the loss of a constant answer gives the number of events.
+    # With two classes, the loss of a model that always predicts the same reveals how many patients each class has.
     has_few_events = any(
         len(counts) == 2 and min(counts) < dataset.min_patients for counts in (class_counts, check.sampled_classes)
     )
@@ -67,7 +67,7 @@ def judge_check(check: Check, dataset: DatasetPolicy, earlier: Mapping[str, Coho
     judged = _add_findings(check, *_judge_size(check, dataset, trains))
     if judged.error or dataset.min_patients == 1:
         return judged
-    return _compare(judged, earlier, dataset.min_patients)
+    return _compare_with_earlier(judged, earlier, dataset.min_patients)
 
 
 def _add_findings(check: Check, *findings: Finding) -> Check:
@@ -75,21 +75,24 @@ def _add_findings(check: Check, *findings: Finding) -> Check:
 
 
 def _judge_size(check: Check, dataset: DatasetPolicy, trains: bool) -> Iterator[Finding]:
-    fewest = dataset.min_patients
-    used = check.trained if trains else check.patients
-    if used < fewest:
+    """Yield an error if the study uses too few patients, or a note if they are too few for the site to validate."""
+    min_patients = dataset.min_patients
+    num_patients = check.trained if trains else check.patients
+    if num_patients < min_patients:
         verb = "train on" if trains else "describe"
-        sentence = f"The study would {verb} {show_count(used, 'patient')}, but min_patients is {fewest}."
+        sentence = f"The study would {verb} {show_count(num_patients, 'patient')}, but min_patients is {min_patients}."
         yield Finding(topic="size", level="error", sentence=sentence)
         return
 
     if trains and dataset.validation_path is not None and not may_validate(dataset, check):
-        sentence = f"The site does not validate, because its losses would be of fewer than {fewest} patients or events."
+        sentence = (
+            f"The site does not validate, because its losses would be of fewer than {min_patients} patients or events."
+        )
         yield Finding(topic="size", level="note", sentence=sentence)
 
 
-def _compare(check: Check, earlier: Mapping[str, CohortSummary], min_patients: int) -> Check:
-    """Add the findings about what a reader could learn by subtracting earlier reports."""
+def _compare_with_earlier(check: Check, earlier: Mapping[str, CohortSummary], min_patients: int) -> Check:
+    """Return the check with findings about what subtracting earlier reports would reveal, and the parts to withhold."""
     cohort = describe_cohort(check)
     figures = check.figures
     outcome = figures.outcome.name if figures and figures.outcome else ""
@@ -97,11 +100,11 @@ def _compare(check: Check, earlier: Mapping[str, CohortSummary], min_patients: i
     if sentence := describe_difference(cohort, outcome, earlier, min_patients):
         check = _add_findings(check, Finding(topic="size", level="warning", sentence=sentence[:MAX_SENTENCE]))
 
-    parts = list_disclosing_parts(cohort, outcome, earlier.values(), min_patients)
-    if figures is None or not parts:
+    withheld_parts = list_disclosing_parts(cohort, outcome, earlier.values(), min_patients)
+    if figures is None or not withheld_parts:
         return check
-    sentence = f"The report hides what differs by few patients from other counts: {', '.join(parts)}."
-    check = check.model_copy(update={"figures": figures.model_copy(update={"withheld_parts": parts})})
+    sentence = f"The report hides what differs by few patients from other counts: {', '.join(withheld_parts)}."
+    check = check.model_copy(update={"figures": figures.model_copy(update={"withheld_parts": withheld_parts})})
     return _add_findings(check, Finding(topic="size", level="note", sentence=sentence[:MAX_SENTENCE]))
 
 

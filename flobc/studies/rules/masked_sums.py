@@ -102,11 +102,16 @@ def describe_conflict(new: SumTerms, old: SumTerms, name: str, *, has_other_data
     else:
         return None
 
-    exposed = {site for terms in (new, old) if terms.is_masked for site in terms.trainers}
-    # The others are exposed too if the weights differ, or with a third study.
-    in_one = exposed & (set(new.trainers) ^ set(old.trainers))
-    whose = f"updates, above all of {_join(in_one)}" if in_one else f"the updates of {_join(exposed)}"
-    return f"{name} {cause}, so both studies together can reveal {whose}"
+    masked_sites = {site for terms in (new, old) if terms.is_masked for site in terms.trainers}
+    # The sites that train in only one of the two studies are the most exposed. The others are exposed too if the
+    # weights differ, or together with a third study.
+    in_only_one_study = masked_sites & (set(new.trainers) ^ set(old.trainers))
+    revealed_updates = (
+        f"updates, above all of {_join(in_only_one_study)}"
+        if in_only_one_study
+        else f"the updates of {_join(masked_sites)}"
+    )
+    return f"{name} {cause}, so both studies together can reveal {revealed_updates}"
 
 
 def _join(names: set[str]) -> str:

@@ -72,13 +72,18 @@ class Rule(FileModel):
         )
 
     def _matches_training(self, study: ProposedStudy, delta: float) -> bool:
+        """Return whether a training is cautious enough for this site to take part without its steward.
+
+        Updates must be confidential and not kept, and be averaged with the approved sizes. The rule's limits on
+        validators, examples, rounds and epsilon must hold.
+        """
         proposal = study.proposal
         params = proposal.genesis.params
 
-        # At the site's delta, because the proposer could choose one at which any epsilon looks small.
+        # Epsilon is computed at the site's delta, because the proposer could choose a delta that makes it look small.
         epsilon = get_epsilon(PrivacyParams(params.privacy.noise, delta=round(delta * PICO)), proposal.rounds)
         training = decode_train_settings(proposal.genesis.training)
-        reads_all = bool(params.privacy.noise or training.epochs)
+        uses_all_examples = bool(params.privacy.noise or training.epochs)
 
         return (
             get_protection(params).is_confidential
@@ -90,7 +95,7 @@ class Rule(FileModel):
             and params.weights.weight_by != "claims"
             and not proposal.known_to_differ
             and proposal.min_validators >= self.min_validators
-            and (reads_all or training.fewest_examples >= self.min_examples)
+            and (uses_all_examples or training.fewest_examples >= self.min_examples)
             and proposal.rounds <= self.max_rounds
             and (self.max_epsilon is None or (epsilon is not None and epsilon <= self.max_epsilon))
         )

@@ -24,7 +24,7 @@ HEARTBEAT_S = 10
 """A repeated nonce is up to two such intervals old, which leaves most of ``OFFLINE_S`` for delays."""
 OFFLINE_S = 60
 """A site that is restarted, or waits for another Kafka leader, is back within this time."""
-_PAUSE_S = 3 * HEARTBEAT_S
+_OWN_HEARTBEAT_TIMEOUT_S = 3 * HEARTBEAT_S
 """If this site has not heard its own heartbeat for this long, the silence of others proves nothing."""
 _NONCE_BYTES = 32
 
@@ -48,7 +48,7 @@ class MemberPresence:
         return self.software and f"FLoBC {self.software}, protocol version {self.protocol}"
 
 
-class _Proof(NamedTuple):
+class _ProofOfLife(NamedTuple):
     """A member ran at ``at_s`` or later, because it has repeated a nonce that this site drew then."""
 
     at_s: int = 0
@@ -66,26 +66,31 @@ class Presence:
         self._heard_self_s: int | None = None
 
         # By member: the heartbeat that arrived last, and the one that states the latest time.
-        self._last: dict[bytes, Heartbeat] = {}
-        self._newest: dict[bytes, Heartbeat] = {}
-        self._proven: dict[bytes, _Proof] = {}
+        self._last_arrived: dict[bytes, Heartbeat] = {}
+        self._newest_by_time: dict[bytes, Heartbeat] = {}
+        self._proofs_of_life: dict[bytes, _ProofOfLife] = {}
 
-        self._answered: set[bytes] = set()
+        self._answered_members: set[bytes] = set()
         self._owes_answer = False
 
     def build_heartbeat(self, federation: FederationFile, now_s: int, *, is_retry: bool = False) -> bytes | None:
-        """Return the encoded record that is due now, if any. With ``is_retry``, it replaces a lost one."""
+        """Return the encoded heartbeat that is due now, or None.
+
+        A heartbeat with a new nonce is due every ``HEARTBEAT_S`` seconds. In between, one is due if a member has just
+        started, or if ``is_retry`` says that the previous one was lost.
+        """
         self._nonces = {nonce: at_s for nonce, at_s in self._nonces.items() if _is_within(at_s, now_s, OFFLINE_S)}
         if not any(_is_within(at_s, now_s, HEARTBEAT_S) for at_s in self._nonces.values()):
             self._nonces[secrets.token_bytes(_NONCE_BYTES)] = now_s
-            self._answered.clear()
+            self._answered_members.clear()
         elif not (self._owes_answer or is_retry):
             return None
         self._owes_answer = False
 
-        # A replay cannot displace a member's newest nonce. Its last one counts too, as its clock may have been reset.
-        heard = {each.nonce for each in (*self._newest.values(), *self._last.values())}
-        heartbeat = Heartbeat(next(reversed(self._nonces)), now_s, __version__, tuple(sorted(heard)))
+        # Repeat two nonces of each member. That of its heartbeat with the latest time cannot be displaced by a
+        # replay. That of its last heartbeat to arrive is needed if the member's clock has been set back.
+        heard_nonces = {received.nonce for received in (*self._newest_by_time.values(), *self._last_arrived.values())}
+        heartbeat = Heartbeat(next(reversed(self._nonces)), now_s, __version__, tuple(sorted(heard_nonces)))
         return encode(sign_record(self._identity, federation.id, heartbeat))
 
     def on_record(self, federation: FederationFile, data: bytes, now_s: int) -> None:
@@ -102,6 +107,7 @@ class Presence:
             if is_release(heartbeat.software):
                 self._on_heartbeat(record.site, heartbeat, now_s)
         elif (drawn_s := self._nonces.get(heartbeat.nonce)) is not None:
+            # This site's own heartbeat has come back, which proves that it can both write and read the topic.
             if not self._is_listening(now_s):
                 self._listening_since_s = now_s
                 self._heard_self_s = drawn_s
@@ -111,38 +117,45 @@ class Presence:
         """Return the presence of each member by name."""
         return {card.name: self._describe(card.key, now_s) for card in federation.newest.cards}
 
-    def _on_heartbeat(self, key: bytes, heartbeat: Heartbeat, now_s: int) -> None:
-        self._last[key] = heartbeat
-        self._newest[key] = max(heartbeat, self._newest.get(key, heartbeat), key=lambda each: each.time_s)
+    def _on_heartbeat(self, member_key: bytes, heartbeat: Heartbeat, now_s: int) -> None:
+        """Remember another member's heartbeat. If it repeats a nonce of this site, it proves that the member runs."""
+        self._last_arrived[member_key] = heartbeat
+        self._newest_by_time[member_key] = max(
+            heartbeat, self._newest_by_time.get(member_key, heartbeat), key=lambda received: received.time_s
+        )
 
-        drawn = [self._nonces[nonce] for nonce in heartbeat.heard if nonce in self._nonces]
-        was_online = self._is_online(key, now_s)
-        if drawn and (not was_online or max(drawn) >= self._proven[key].at_s):
-            self._proven[key] = _Proof(max(drawn), heartbeat.software, heartbeat.protocol)
+        own_nonce_times = [self._nonces[nonce] for nonce in heartbeat.heard if nonce in self._nonces]
+        was_online = self._is_online(member_key, now_s)
+        if own_nonce_times and (not was_online or max(own_nonce_times) >= self._proofs_of_life[member_key].at_s):
+            self._proofs_of_life[member_key] = _ProofOfLife(
+                max(own_nonce_times), heartbeat.software, heartbeat.protocol
+            )
 
-        # A site that has just started gets an answer at once, but only one in each interval, whatever is replayed.
-        if not (drawn and was_online) and key not in self._answered:
-            self._answered.add(key)
+        # A member that has just started gets an extra heartbeat at once. It gets at most one in each interval, so
+        # that replayed heartbeats cannot make this site flood the topic.
+        if not (own_nonce_times and was_online) and member_key not in self._answered_members:
+            self._answered_members.add(member_key)
             self._owes_answer = True
 
     def _is_online(self, key: bytes, now_s: int) -> bool:
-        return key in self._proven and _is_within(self._proven[key].at_s, now_s, OFFLINE_S)
+        return key in self._proofs_of_life and _is_within(self._proofs_of_life[key].at_s, now_s, OFFLINE_S)
 
     def _is_listening(self, now_s: int) -> bool:
-        return self._heard_self_s is not None and _is_within(self._heard_self_s, now_s, _PAUSE_S)
+        return self._heard_self_s is not None and _is_within(self._heard_self_s, now_s, _OWN_HEARTBEAT_TIMEOUT_S)
 
-    def _describe(self, key: bytes, now_s: int) -> MemberPresence:
+    def _describe(self, member_key: bytes, now_s: int) -> MemberPresence:
+        """Return a member's presence. It is offline only after ``OFFLINE_S`` of silence while this site listened."""
         is_listening = self._is_listening(now_s)
-        if key == self._identity.public_key:
+        if member_key == self._identity.public_key:
             return MemberPresence("online" if is_listening else "unknown", __version__, protocol=PROTOCOL_VERSION)
 
-        proof = self._proven.get(key, _Proof())
-        if self._is_online(key, now_s):
+        proof = self._proofs_of_life.get(member_key, _ProofOfLife())
+        if self._is_online(member_key, now_s):
             return MemberPresence("online", proof.software, protocol=proof.protocol)
 
-        since_s = max(proof.at_s if proof.at_s <= now_s else 0, self._listening_since_s)
-        if is_listening and now_s >= since_s + OFFLINE_S:
-            return MemberPresence("offline", proof.software, since_s, proof.protocol)
+        silent_since_s = max(proof.at_s if proof.at_s <= now_s else 0, self._listening_since_s)
+        if is_listening and now_s >= silent_since_s + OFFLINE_S:
+            return MemberPresence("offline", proof.software, silent_since_s, proof.protocol)
         return MemberPresence("unknown", proof.software, protocol=proof.protocol)
 
 

@@ -95,8 +95,8 @@ def read_report(study: StartedStudy, record: BoardRecord) -> Report:
     except DataError as error:
         raise IgnoredReportError("malformed") from error
 
-    is_expected = report.model is not None if proposal.rounds else report.model == proposal.start_digest
-    if not is_expected:
+    names_expected_model = report.model is not None if proposal.rounds else report.model == proposal.start_digest
+    if not names_expected_model:
         raise IgnoredReportError("of another model")
     return report
 

@@ -47,26 +47,27 @@ class AuditLog:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._known = {entry.id for entry in read_entries(path.read_bytes())} if path.exists() else set()
+        self._entry_ids = {entry.id for entry in read_entries(path.read_bytes())} if path.exists() else set()
 
     def __contains__(self, identifier: str) -> bool:
-        return identifier in self._known
+        return identifier in self._entry_ids
 
     def add(self, entry: Entry) -> None:
         """Append an entry durably, unless the log has it."""
-        if entry.id in self._known:
+        if entry.id in self._entry_ids:
             return
 
         self._path.parent.mkdir(exist_ok=True)
         with self._path.open("a+b") as file:
             size = os.fstat(file.fileno()).st_size
-            is_torn = size and os.pread(file.fileno(), 1, size - 1) != b"\n"  # after a crash, or on a full disk
+            # A crash or a full disk may have left an incomplete last line. The new entry needs a line of its own.
+            is_torn = size > 0 and os.pread(file.fileno(), 1, size - 1) != b"\n"
             if is_torn:
                 file.write(b"\n")
             file.write(entry.model_dump_json().encode() + b"\n")
             file.flush()
             os.fsync(file.fileno())
-        self._known.add(entry.id)
+        self._entry_ids.add(entry.id)
 
 
 def read_entries(data: bytes) -> Iterator[Entry]:
@@ -91,7 +92,7 @@ def describe_record(record: BoardRecord) -> tuple[str, dict[str, Any]]:
         return f"stop: {decode_body(Stop, record).reason}", {}
     if record.kind in (Consent.__name__, Start.__name__):
         return record.kind.lower(), {}
-    return "approval of other members", {}
+    return "approval of other members", {}  # the only remaining kind is a Change of the federation
 
 
 def describe_proposal(proposal: Proposal) -> dict[str, Any]:

@@ -13,9 +13,9 @@ from flobc.errors import UsageError
 from flobc.learning.data.disclosure import FEWEST_PERSONS
 from flobc.studies.site.overview import Overview
 
-_FAR = 2
+_FAR_FACTOR = 2
 """A size is far from a count beyond this factor. It is wide, because data grows, and a new card needs approvals."""
-_LEAST_TRAINED = 0.5
+_MIN_TRAINING_SHARE = 0.5
 """The least share of its examples on which a site is expected to train. A no-code study trains on 60 %."""
 
 
@@ -43,24 +43,28 @@ def measure_size(path: Path) -> int:
 
 def is_far(size: int, measured: int) -> bool:
     """Return whether both sizes are known, and far from each other."""
-    return 0 < _FAR * min(size, measured) < max(size, measured)
+    return 0 < _FAR_FACTOR * min(size, measured) < max(size, measured)
 
 
 def compare_with_data(root: Path | None, overview: Overview) -> Iterator[str]:
-    """Yield a sentence for each approved size that is far from the data. ``root`` is the site's directory, if here."""
+    """Yield a sentence for each data set whose approved size is far from its number of examples.
+
+    ``root`` is the site's directory. If it is None, the site is on another machine, and nothing is compared.
+    """
     card = overview.federation.newest.find_card(overview.key)
     if root is None or card is None:
         return
 
     for name, dataset in overview.datasets.items():
-        size = card.sizes.get(name)
-        if not size:
+        approved_size = card.sizes.get(name)
+        if not approved_size:
             continue
-        measured = measure_size(root / Path(dataset.path).expanduser())
-        if is_far(size, measured):
+        measured_size = measure_size(root / Path(dataset.path).expanduser())
+        if is_far(approved_size, measured_size):
             yield (
-                f"{name} has about {measured} examples here, but its approved size is {size}, so studies give this "
-                f"site a wrong weight; renew the card with: flobc site card {root} --size {name}={measured}"
+                f"{name} has about {measured_size} examples here, but its approved size is {approved_size}, so "
+                f"studies give this site a wrong weight; renew the card with: "
+                f"flobc site card {root} --size {name}={measured_size}"
             )
 
 
@@ -71,7 +75,11 @@ def compare_with_claims(table: SiteTable | None) -> Iterator[str]:
 
     for row in table.rows:
         claim = row.claimed_size
-        if row.size and claim is not None and not _LEAST_TRAINED * row.size / _FAR <= claim <= _FAR * row.size:
+        if (
+            row.size
+            and claim is not None
+            and not _MIN_TRAINING_SHARE * row.size / _FAR_FACTOR <= claim <= _FAR_FACTOR * row.size
+        ):
             yield (
                 f"{row.site} reports {claim} training examples, but counts with the size {row.size}; check its data "
                 "and its size"

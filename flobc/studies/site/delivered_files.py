@@ -61,42 +61,48 @@ def verify_result(study: StartedStudy, folder: Path) -> VerifiedResult:
     Raises:
         FlobcError: If the model or the chain is invalid, belongs to another study, or is not the delivered one.
     """
-    chain = get_chain_id(study.genesis)
+    chain_id = get_chain_id(study.genesis)
     incomplete = None
-    report = None
+    model_report = None
     try:
-        report = verify_model(folder / MODEL, chain, study.start.federation)
-        height = report.height
-    except IncompleteError as error:  # all else holds, but a library has converted the tensors
+        model_report = verify_model(folder / MODEL, chain_id, study.start.federation)
+        model_height = model_report.height
+    except IncompleteError as error:
+        # The proof is valid, but the model's files cannot be compared with it, as a library has converted the tensors.
         incomplete = error
-        height = error.height
+        model_height = error.height
 
     with closing(ExportReader(folder / CHAIN)) as reader:
-        require_chain_id(reader.genesis, chain)
+        require_chain_id(reader.genesis, chain_id)
         is_replayed = verify_chain(reader, full=False).complete
         require_consented(study, reader)
 
-        rounds = study.proposed.proposal.rounds
-        if reader.height < rounds and has_ended_early(study.genesis, reader.records(), reader.height):
-            rounds = reader.height
-        if reader.first > 1 or reader.height != rounds:
+        expected_height = study.proposed.proposal.rounds
+        if reader.height < expected_height and has_ended_early(study.genesis, reader.records(), reader.height):
+            expected_height = reader.height
+        if reader.first > 1 or reader.height != expected_height:
             raise DataError("The study's chain does not have exactly its rounds.")
 
         headers = require_blocks(reader)
-        best = choose_height(reader)
-        if height != best:
-            raise DataError(f"The study's model is that of round {height}, but its best one is that of round {best}.")
+        best_height = choose_height(reader)
+        if model_height != best_height:
+            raise DataError(
+                f"The study's model is that of round {model_height}, but its best one is that of round {best_height}."
+            )
 
-        vectors = (study.genesis.initial_model, *(digest for header in headers for digest in header.vectors))
-        proven = list_proven(reader.study_proof) if reader.study_proof and find_study(reader) else ()
-        chain_files = build_chain_inventory(reader, vectors, proven, is_replayed=is_replayed)
+        vector_digests = (study.genesis.initial_model, *(digest for header in headers for digest in header.vectors))
+        proven_files = list_proven(reader.study_proof) if reader.study_proof and find_study(reader) else ()
+        chain_files = build_chain_inventory(reader, vector_digests, proven_files, is_replayed=is_replayed)
 
-    model = headers[height - 1].model if height else study.genesis.initial_model
-    digests = tuple(map(compute_header_digest, headers))
-    if report is None:
-        return VerifiedResult(model, incomplete, digests)
+    # Height 0 means that the study delivers its first model.
+    model_digest = headers[model_height - 1].model if model_height else study.genesis.initial_model
+    header_digests = tuple(map(compute_header_digest, headers))
+    if model_report is None:
+        return VerifiedResult(model_digest, incomplete, header_digests)
 
-    if height and report.head != digests[height - 1]:
-        raise DataError(f"The study's model and its chain have different blocks at height {height}.")
-    files = Inventory().join(report.files, MODEL).join(chain_files, CHAIN)
-    return VerifiedResult(model, incomplete=None, headers=digests, statuses=report.statuses, files=files)
+    if model_height and model_report.head != header_digests[model_height - 1]:
+        raise DataError(f"The study's model and its chain have different blocks at height {model_height}.")
+    files = Inventory().join(model_report.files, MODEL).join(chain_files, CHAIN)
+    return VerifiedResult(
+        model_digest, incomplete=None, headers=header_digests, statuses=model_report.statuses, files=files
+    )

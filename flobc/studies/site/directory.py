@@ -111,6 +111,8 @@ class SiteDirectory:
             return None
         with explaining("The site cannot start", "restore the file from a backup (`flobc docs sites`)"):
             state = decode_document(SiteState, self._read(self._state), str(self._state))
+
+        # FLoBC 1.0.0 did not store which sites train in a study's sums.
         if any(not item.sums.trainers for item in list_trainings(state) if item.proof is not None):
             raise OldVersionError(
                 f"Nothing was changed, because {self._state} is from FLoBC 1.0.0 and lacks the account of masked sums. "
@@ -190,15 +192,17 @@ def create_site(
 
     rules = ", ".join(f"{{code: {code}}}" for code in standing)
     # In quotes, because Helm would read a name such as "no" as a truth value.
-    listed = "".join(_DATASET.format(name=_quote(key), path=_quote(datasets[key]), rules=rules) for key in datasets)
-    policy = _POLICY_HEAD.format(slots=slots)
-    if listed:
-        policy += f"datasets:\n{listed}"
+    dataset_entries = "".join(
+        _DATASET.format(name=_quote(dataset), path=_quote(datasets[dataset]), rules=rules) for dataset in datasets
+    )
+    policy_text = _POLICY_HEAD.format(slots=slots)
+    if dataset_entries:
+        policy_text += f"datasets:\n{dataset_entries}"
 
     with new_directory(root) as folder:
-        values = {"secrets": {"name": name, "key": seed.hex(), "tlsKey": keys.tls_key}}
-        create_private_file(folder / SECRETS, "key", json.dumps(values, indent=2) + "\n")
-        (folder / POLICY).write_text(policy)
+        secrets_content = {"secrets": {"name": name, "key": seed.hex(), "tlsKey": keys.tls_key}}
+        create_private_file(folder / SECRETS, "key", json.dumps(secrets_content, indent=2) + "\n")
+        (folder / POLICY).write_text(policy_text)
         save_card(folder, card)
         for queue in QUEUES:
             (folder / REQUESTS / queue).mkdir(parents=True)

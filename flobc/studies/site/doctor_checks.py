@@ -54,16 +54,22 @@ def examine_site(overview: Overview, now_s: int, root: Path | None = None) -> It
 
 
 def _examine_members(overview: Overview) -> Iterator[CheckResult]:
-    own = overview.get_presence(overview.name)
+    """Yield a warning for each member that is offline or runs another release, and then who is online."""
+    own_presence = overview.get_presence(overview.name)
     for name, member in overview.members.items():
         if member.state == "offline":
             yield CheckResult("warning", "members", f"{name} is {member}; tell its operator.")
-        elif member.state == "online" and (member.software, member.protocol) != (own.software, own.protocol):
-            yield CheckResult("warning", "members", _compare_releases(name, member, own))
+        elif member.state == "online" and (member.software, member.protocol) != (
+            own_presence.software,
+            own_presence.protocol,
+        ):
+            yield CheckResult("warning", "members", _compare_releases(name, member, own_presence))
 
-    online = [name for name, member in overview.members.items() if member.state == "online"]
-    if online:
-        yield CheckResult("ok", "members", f"{len(online)} of {len(overview.members)} online: {', '.join(online)}")
+    online_names = [name for name, member in overview.members.items() if member.state == "online"]
+    if online_names:
+        yield CheckResult(
+            "ok", "members", f"{len(online_names)} of {len(overview.members)} online: {', '.join(online_names)}"
+        )
 
 
 def _compare_releases(name: str, member: MemberPresence, own: MemberPresence) -> str:
@@ -77,33 +83,35 @@ def _compare_releases(name: str, member: MemberPresence, own: MemberPresence) ->
 
 
 def _examine_study(overview: Overview, study: StudyView) -> Iterator[CheckResult]:
+    """Yield the findings of a study's data check, its ignored reports, and how the study stands at this site."""
     subject = f"study {study.name}"
-    own = study.sites.get(overview.name)
-    state = None if own is None else own.state
+    own_answer = study.sites.get(overview.name)
+    own_state = None if own_answer is None else own_answer.state
     failure = study.progress.failure if study.progress else None
 
-    if study.check and state not in (None, "finished"):
+    if study.check and own_state not in (None, "finished"):
         for finding in study.check.findings:
             yield CheckResult("warning", subject, f"{finding.topic}: {finding.sentence}")
     for sentence in study.ignored:
         yield CheckResult("warning", subject, sentence)
 
-    if state == "finished" and failure:
+    if own_state == "finished" and failure:
         yield CheckResult("warning", subject, failure)
     elif study.waits_for == "check":
         yield CheckResult("ok", subject, "the site tries it on its data")
-    elif state == "waiting":
+    elif own_state == "waiting":
         obstacle = f" At present, {overview.obstacle}." if overview.obstacle else ""
         remedy = f"flobc study show {study.name}"
         yield CheckResult("warning", subject, f"waits for this site's answer.{obstacle}", remedy)
-    elif own is not None and state == "failed":
+    elif own_answer is not None and own_state == "failed":
         details = f" {failure}" if failure else ""
-        yield CheckResult("warning", subject, f"has failed here, because {own.reason}.{details}")
-    elif state == "running" and study.progress is not None:
+        yield CheckResult("warning", subject, f"has failed here, because {own_answer.reason}.{details}")
+    elif own_state == "running" and study.progress is not None:
         yield from _examine_running(subject, study, study.progress)
 
 
 def _examine_running(subject: str, study: StudyView, progress: Progress) -> Iterator[CheckResult]:
+    """Yield the problems of a running study's nodes, and the sites that have not started or have left."""
     problems = progress.list_problems()
     for problem in problems:
         yield CheckResult("problem", subject, problem)

@@ -17,9 +17,9 @@ from flobc.protocol.genesis import Genesis
 from flobc.study_proof.proposals import ProposedStudy
 from flobc.study_proof.records import MAX_RECORD_BYTES, EarlierModel, Proposal
 
-_FREE = ("path", "where", "class_weight")
+_CHANGEABLE_OPTIONS = ("path", "where", "class_weight")
 """The options of a task that do not change its model."""
-_RECORD_BYTES = 1000
+_RECORD_OVERHEAD_BYTES = 1000
 """Room for a record's key and signature, and for the names in a series."""
 
 logger = logging.getLogger(__name__)
@@ -82,21 +82,29 @@ def continue_task(origin: Origin, asked: TaskUri) -> TaskUri:
     if kind != PREFIX:
         raise UsageError(f"The earlier model has the task {origin.genesis.task}; name it after the study's name.")
 
-    known = replace(parse_data_name(rest), partition_by="", start_from="")
-    outcome = {}
+    earlier_task = replace(parse_data_name(rest), partition_by="", start_from="")
+    outcome_options = {}
     if (schema := origin.encoding) is not None:
-        outcome = {"label": schema.label.name, "event": schema.label.event, "time": schema.time and schema.time.name}
+        outcome_options = {
+            "label": schema.label.name,
+            "event": schema.label.event,
+            "time": schema.time and schema.time.name,
+        }
 
-    given = {item.name: getattr(asked, item.name) for item in fields(asked) if getattr(asked, item.name)}
-    for name, value in given.items():
-        fixed = outcome.get(name, getattr(known, name))
-        if name not in _FREE and value != fixed:
+    requested_options = {
+        option.name: getattr(asked, option.name) for option in fields(asked) if getattr(asked, option.name)
+    }
+    for name, value in requested_options.items():
+        earlier_value = outcome_options.get(name, getattr(earlier_task, name))
+        if name not in _CHANGEABLE_OPTIONS and value != earlier_value:
             raise UsageError(f"The earlier model decides --{name.replace('_', '-')}; leave it out.")
-    return replace(known, **{name: given[name] for name in _FREE if name in given})
+    return replace(
+        earlier_task, **{name: requested_options[name] for name in _CHANGEABLE_OPTIONS if name in requested_options}
+    )
 
 
 def start_from(proposal: Proposal, origin: Origin) -> Proposal:
-    """Return the proposal with this first model.
+    """Return the proposal with the earlier model as its first model. The weights are included if they fit the record.
 
     Raises:
         UsageError: If the proposal's task has another model.
@@ -107,8 +115,10 @@ def start_from(proposal: Proposal, origin: Origin) -> Proposal:
             "FLoBC version with which it was trained."
         )
 
-    fits = origin.vector and len(encode(proposal)) + len(origin.vector) + _RECORD_BYTES <= MAX_RECORD_BYTES
-    if fits:
+    fits_in_record = (
+        origin.vector and len(encode(proposal)) + len(origin.vector) + _RECORD_OVERHEAD_BYTES <= MAX_RECORD_BYTES
+    )
+    if fits_in_record:
         logger.warning("All members, and Kafka's operator, can read the earlier model in the proposal.")
     else:
         logger.warning(
@@ -116,5 +126,5 @@ def start_from(proposal: Proposal, origin: Origin) -> Proposal:
             "folder in DIR/models."
         )
 
-    start = EarlierModel(origin.study.proposal.name if origin.study else "", origin.vector if fits else b"")
+    start = EarlierModel(origin.study.proposal.name if origin.study else "", origin.vector if fits_in_record else b"")
     return replace(proposal, genesis=replace(proposal.genesis, initial_model=origin.digest), start=start)

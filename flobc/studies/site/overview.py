@@ -62,8 +62,8 @@ class Answer(_Model):
         return f"{self.state}: {self.reason}" if self.reason else self.state
 
 
-_NONE = Answer(state="not invited")
-_BOUND = ("consented", "running", "finished")
+_NOT_INVITED = Answer(state="not invited")
+_COMMITTED_STATES = ("consented", "running", "finished")
 
 
 class CheckView(_Model):
@@ -236,26 +236,28 @@ class Overview(_Model):
         if study.stage == "proposed":
             if self.list_offline([study.proposer]):
                 return f"{study.name} cannot start while its proposer {study.proposer} is offline."
-            names = self.list_offline(name for name, answer in study.sites.items() if answer.state == "waiting")
+            offline_sites = self.list_offline(name for name, answer in study.sites.items() if answer.state == "waiting")
             remedy = f"Once enough sites consent, {study.proposer} can start it with: flobc study start {study.name}"
         else:
-            names = self.list_offline(study.awaited if study.stage != "stopped" else ())
+            offline_sites = self.list_offline(study.awaited if study.stage != "stopped" else ())
             remedy = (
                 "Its results mark the gap; export them again later."
                 if study.reported
                 else f"If it does not continue, {study.proposer} can end it with: flobc study stop {study.name}"
             )
 
-        if not names:
+        if not offline_sites:
             return ""
-        verb = "is" if len(names) == 1 else "are"
-        return f"{study.name} lacks {', '.join(names)}, which {verb} offline. {remedy}"
+        verb = "is" if len(offline_sites) == 1 else "are"
+        return f"{study.name} lacks {', '.join(offline_sites)}, which {verb} offline. {remedy}"
 
     def find_study(self, name: str) -> StudyView | None:
         """Return the study with this name to which the site is bound, or else the newest one, or None."""
-        named = [study for study in self.studies if study.name == name]
-        bound = [study for study in named if study.sites.get(self.name, _NONE).state in _BOUND]
-        return (bound or named)[-1] if named else None
+        same_name = [study for study in self.studies if study.name == name]
+        consented = [
+            study for study in same_name if study.sites.get(self.name, _NOT_INVITED).state in _COMMITTED_STATES
+        ]
+        return (consented or same_name)[-1] if same_name else None
 
     def list_studies(self, name: str) -> list[StudyView]:
         """Return the study with this name, or else the studies of the series with this name."""
@@ -267,19 +269,20 @@ class Overview(_Model):
 
 def describe_datasets(site: Site, state: SiteState) -> dict[str, DatasetView]:
     """Return the site's data sets by name."""
-    masked = [item for item in list_trainings(state) if item.sums.is_masked]
+    masked_trainings = [item for item in list_trainings(state) if item.sums.is_masked]
 
     views = {}
     for name, dataset in site.policy.datasets.items():
         spent = compute_spent(state.participations, name, dataset.delta)
+        is_paused_for_all = "" in list_pauses(state, name)
         views[name] = DatasetView(
             path=dataset.path,
             budget=dataset.epsilon,
             delta=dataset.delta,
             min_patients=dataset.min_patients,
             spent=spent if isfinite(spent) else None,
-            has_standing_consent=bool(dataset.approve) and "" not in list_pauses(state, name),
-            masked_sums={item.name: item.sums.trainers for item in masked if item.dataset == name},
+            has_standing_consent=bool(dataset.approve) and not is_paused_for_all,
+            masked_sums={item.name: item.sums.trainers for item in masked_trainings if item.dataset == name},
         )
     return views
 
@@ -293,16 +296,22 @@ def describe_changes(board: Board) -> tuple[PendingChange, ...]:
 
 
 def describe_studies(site: Site, state: SiteState, board: Board, own: Iterable[ProposedStudy]) -> list[StudyView]:
-    """Return the board's studies, and ``own``, to which the site has consented.
+    """Return a view of each study on the board, and of each study of this site that the board lacks.
 
     What the site has stored counts more than the board. Otherwise Kafka's operator could hide a study from a steward.
+
+    Args:
+        site: The site's policy and its finished checks.
+        state: What the site has stored, with the proofs of the studies that have started here.
+        board: The board, or an empty one.
+        own: The studies to which the site has consented, but which have not started here.
     """
     studies = {study.id: BoardStudy(study) for study in own if study.id not in board.studies} | dict(board.studies)
-    for item in state.participations:
-        is_hidden = item.study not in studies or studies[item.study].started is None
-        if item.proof is not None and is_hidden and item.has_readable_proof:
-            started = read_proof(item.proof)
-            studies[item.study] = BoardStudy(started.proposed, started=started)
+    for participation in state.participations:
+        board_lacks_start = participation.study not in studies or studies[participation.study].started is None
+        if participation.proof is not None and board_lacks_start and participation.has_readable_proof:
+            started = read_proof(participation.proof)
+            studies[participation.study] = BoardStudy(started.proposed, started=started)
 
     return [_describe_study(site, state, board, study) for study in studies.values()]
 
@@ -315,17 +324,20 @@ def list_other_versions(state: SiteState, board: Board) -> tuple[OtherVersion, .
 
 
 def _describe_study(site: Site, state: SiteState, board: Board, study: BoardStudy) -> StudyView:
+    """Return a study as this site sees it. Its cost in privacy and its conflicts appear only until the site answers."""
     proposed = study.proposed
     proposal = proposed.proposal
 
-    sites = {name: _find_answer(study, name) for name in proposal.sites}
-    own = state.find(proposed.id)
+    answers = {name: _find_answer(study, name) for name in proposal.sites}
+    participation = state.find(proposed.id)
     card = proposed.version.find_card(state.key)
-    if own is not None and card is not None:  # a former key may have consented
-        sites[card.name] = _describe_own(own)
+    if (
+        participation is not None and card is not None
+    ):  # the card is missing if the study knows only a former key of the site
+        answers[card.name] = _describe_own_answer(participation)
 
     dataset = site.policy.datasets.get(proposal.dataset)
-    is_waiting = not own and study.is_open and card is not None and card.name in sites
+    is_waiting = not participation and study.is_open and card is not None and card.name in answers
     epsilon_after = None
     if dataset and is_waiting:
         spent = compute_spent_with(state, proposed, dataset.delta)
@@ -337,13 +349,13 @@ def _describe_study(site: Site, state: SiteState, board: Board, study: BoardStud
         proposer=proposed.proposer,
         dataset=proposal.dataset,
         rounds=proposal.rounds,
-        stage=_find_stage(study, sites, own),
+        stage=_find_stage(study, answers, participation),
         reason=study.stop.reason if study.stop else study.cancellation or "",
-        sites=sites,
+        sites=answers,
         chain=get_chain_id(study.started.genesis) if study.started and proposal.rounds else None,
         validators=tuple(study.started.validator_addresses if study.started else ()),
         epsilon_after=epsilon_after,
-        is_reviewed=bool(own and own.approved_code),
+        is_reviewed=bool(participation and participation.approved_code),
         kind=proposal.kind,
         series=proposal.series,
         protocol=proposal.genesis.version,
@@ -354,6 +366,7 @@ def _describe_study(site: Site, state: SiteState, board: Board, study: BoardStud
 
 
 def _describe_check(site: Site, study: ProposedStudy, *, is_waiting: bool) -> CheckView | None:
+    """Return the result of a study's check, or None. While the study waits, it includes a preview of the report."""
     check = site.checks.get(study.id)
     if check is None:
         return None
@@ -375,22 +388,28 @@ def _find_answer(study: BoardStudy, name: str) -> Answer:
     return Answer(state="left out" if name in study.consents else "no answer")
 
 
-def _describe_own(item: Participation) -> Answer:
+def _describe_own_answer(item: Participation) -> Answer:
     if item.end is not None:
         return Answer(state=item.end.state, reason=item.end.reason)
     return Answer(state="consented" if item.proof is None else "running")
 
 
-def _find_stage(study: BoardStudy, sites: Mapping[str, Answer], own: Participation | None) -> Stage:
+def _find_stage(study: BoardStudy, answers: Mapping[str, Answer], participation: Participation | None) -> Stage:
+    """Return a study's stage. This site's own participation counts more than the other sites' ``answers``."""
     if study.started is None:
         return "proposed" if study.is_open else "cancelled"
-    if study.stop is not None and not (own and own.finished_s):
+    if study.stop is not None and not (participation and participation.finished_s):
         return "stopped"
-    if own is not None and own.proof is not None and (own.end is None or own.finished_s):
-        return "finished" if own.finished_s else "running"
+    if (
+        participation is not None
+        and participation.proof is not None
+        and (participation.end is None or participation.finished_s)
+    ):
+        return "finished" if participation.finished_s else "running"
 
-    # This site has only the others' word, so one of them is not enough.
-    states = Counter(sites[name].state for name in study.started.consents)
-    if states["finished"] > states["running"] + states["consented"]:
+    # This site has no result of its own, and cannot verify the others' statuses. So the study counts as finished
+    # only if more sites say so than are still at work.
+    state_counts = Counter(answers[name].state for name in study.started.consents)
+    if state_counts["finished"] > state_counts["running"] + state_counts["consented"]:
         return "finished"
-    return "running" if states["running"] or states["consented"] else "failed"
+    return "running" if state_counts["running"] or state_counts["consented"] else "failed"

@@ -46,9 +46,11 @@ from flobc.studies.site.overview import DatasetView
 
 logger = logging.getLogger(__name__)
 
-_PUBLIC_SCHEMA = "a --schema from public or made-up rows (flobc data describe PUBLIC.csv --label COLUMN --out FILE)"
-_PUBLIC_EXAMPLES = "public or made-up examples with --data"
-_BUDGET = "The data set has a privacy budget, so a proposal must not describe it without noise"
+_PUBLIC_SCHEMA_ADVICE = (
+    "a --schema from public or made-up rows (flobc data describe PUBLIC.csv --label COLUMN --out FILE)"
+)
+_PUBLIC_EXAMPLES_ADVICE = "public or made-up examples with --data"
+_BUDGET_MESSAGE = "The data set has a privacy budget, so a proposal must not describe it without noise"
 
 
 @dataclass(frozen=True)
@@ -89,17 +91,19 @@ def find_sample(
         data: The path of ``--data``. If this is one of the site's data sets, its budget and threshold apply too.
         schema: The path of ``--schema``.
     """
-    paths = {each: root / Path(view.path).expanduser() for each, view in datasets.items()} if root else {}
-    readable = {each: path for each, path in paths.items() if os.access(path, os.R_OK)}
-    in_data = [each for each, path in readable.items() if data and _is_same_data(data, path)]
+    paths = {dataset: root / Path(view.path).expanduser() for dataset, view in datasets.items()} if root else {}
+    readable_paths = {dataset: path for dataset, path in paths.items() if os.access(path, os.R_OK)}
+    datasets_in_option = [dataset for dataset, path in readable_paths.items() if data and _is_same_data(data, path)]
 
-    views = [view for each, view in datasets.items() if each == name or each in in_data]
+    applicable_datasets = [
+        view for dataset, view in datasets.items() if dataset == name or dataset in datasets_in_option
+    ]
     return Sample(
-        own=data if in_data else readable.get(name),
-        examples=None if in_data else data,
+        own=data if datasets_in_option else readable_paths.get(name),
+        examples=None if datasets_in_option else data,
         schema=schema,
-        has_budget=any(view.budget is not None for view in views),
-        min_patients=max((view.min_patients for view in views), default=FEWEST_PERSONS),
+        has_budget=any(view.budget is not None for view in applicable_datasets),
+        min_patients=max((view.min_patients for view in applicable_datasets), default=FEWEST_PERSONS),
     )
 
 
@@ -129,7 +133,7 @@ def reading_public_examples(sample: Sample) -> Iterator[Path | None]:
         reason = str(error) if isinstance(error, DataError) else f"The task failed ({describe_origin(error)})."
         raise UsageError(
             f"{reason} A task's code gets none of the site's data before a steward approves it; "
-            f"give {_PUBLIC_EXAMPLES}."
+            f"give {_PUBLIC_EXAMPLES_ADVICE}."
         ) from error
 
 
@@ -145,25 +149,25 @@ def describe_data(task: TaskUri, sample: Sample, *, is_private: bool) -> bytes:
         UsageError: If there is nothing to derive a schema from, or the proposal would reveal a person.
     """
     if task.has_chats:
-        counted = f"each {task.group_by!r}" if task.group_by else "a chat"
-        logger.warning("In the statistics of each site, %s counts as one person.", counted)
+        unit = f"each {task.group_by!r}" if task.group_by else "a chat"
+        logger.warning("In the statistics of each site, %s counts as one person.", unit)
         return b""
     if sample.schema is not None:
-        return _format(_read_given(sample.schema, task, sample, is_private=is_private))
+        return _encode_schema(_read_schema_option(sample.schema, task, sample, is_private=is_private))
 
     if sample.path is None:
         raise UsageError("The site's data set cannot be read from here; give a --schema, or examples with --data.")
-    loaded = load_own(sample.path, build_data_options(replace(task, schema=""), None))
-    if loaded.training is None:
-        _validate_images(sample.path.name, loaded, sample)
+    loaded_data = load_own(sample.path, build_data_options(replace(task, schema=""), None))
+    if loaded_data.training is None:  # the data is not a table
+        _validate_images(sample.path.name, loaded_data, sample)
         return b""
 
     if sample.has_budget:  # also with --data, which may be an extract of the data set
-        raise UsageError(f"{_BUDGET}; give {_PUBLIC_SCHEMA}.")
+        raise UsageError(f"{_BUDGET_MESSAGE}; give {_PUBLIC_SCHEMA_ADVICE}.")
     if is_private:
         require_private_encoding(task)
-    exact = read_encoding(loaded.encoding, sample.path.name)
-    return _format(_protect(exact, sample.path, task, sample))
+    exact_encoding = read_encoding(loaded_data.encoding, sample.path.name)
+    return _encode_schema(_protect(exact_encoding, sample.path, task, sample))
 
 
 def describe_model(encoding: TableEncoding, sample: Sample) -> bytes:
@@ -172,26 +176,26 @@ def describe_model(encoding: TableEncoding, sample: Sample) -> bytes:
     Raises:
         UsageError: If it has the site's own exact statistics, or anything that is rare at the site.
     """
-    if _is_own(encoding, sample):
+    if _has_site_statistics(encoding, sample):
         raise UsageError(
             "The earlier model has exact statistics of the site's data, which all members would see; "
             "train it in a study."
         )
 
     if not sample.is_schema_public:
-        common = None
+        protected_encoding = None
         if sample.own is not None and not sample.has_budget:
             with suppress(DataError):
                 table = _read_rows(sample.own, encoding, sample.min_patients)
-                common, _ = protect_encoding(encoding, table, sample.min_patients)
-        if common is None or _list_values(common) != _list_values(encoding):
+                protected_encoding, _ = protect_encoding(encoding, table, sample.min_patients)
+        if protected_encoding is None or _list_values(protected_encoding) != _list_values(encoding):
             raise UsageError(
                 "All members would see the earlier model's columns and values, and those of private rows can reveal "
                 "single persons; add --schema-is-public if they reveal no person."
             )
 
     logger.warning("All members see the earlier model's columns and values, and the exact means of its training data.")
-    return _format(encoding)
+    return _encode_schema(encoding)
 
 
 def _list_values(encoding: TableEncoding) -> list[tuple[object, ...]]:
@@ -199,7 +203,7 @@ def _list_values(encoding: TableEncoding) -> list[tuple[object, ...]]:
     return [(column.name, column.values, column.limits) for column in columns if column.width or column.limits]
 
 
-def _is_own(encoding: TableEncoding, sample: Sample) -> bool:
+def _has_site_statistics(encoding: TableEncoding, sample: Sample) -> bool:
     """Return whether an encoding has exact statistics of the site's own data."""
     if sample.own is None:
         return False
@@ -207,26 +211,31 @@ def _is_own(encoding: TableEncoding, sample: Sample) -> bool:
     return training is not None and is_derived_from(encoding, training)
 
 
-def _read_given(path: Path, task: TaskUri, sample: Sample, *, is_private: bool) -> TableEncoding:
-    """Return the schema of ``--schema`` in a form that all members may see."""
+def _read_schema_option(path: Path, task: TaskUri, sample: Sample, *, is_private: bool) -> TableEncoding:
+    """Return the schema of ``--schema`` in a form that all members may see, or raise UsageError if there is none.
+
+    The schema stays unchanged only if the proposer states that it is public, and it has no exact statistics of the
+    site's data. ``is_private`` says whether the study has differential privacy.
+    """
     schema = read_schema(path)
     require_same_outcome(schema, task.event, task.time)
     if task.drop:
         raise UsageError(f"{path.name} decides which columns are read; give --drop to flobc data describe instead.")
 
-    is_own = _is_own(schema, sample)
-    if sample.is_schema_public and not is_own:
+    has_site_statistics = _has_site_statistics(schema, sample)
+    if sample.is_schema_public and not has_site_statistics:
         return schema
 
-    # It may be of last week's table, which no comparison can show.
+    # The schema may describe an earlier version of the site's table, which the comparison above cannot detect. So
+    # it is protected as if it came from the site's data.
     if sample.own is not None and not (sample.has_budget or is_private):
         logger.warning("%s gives the columns. Its values and means stay only with --schema-is-public.", path.name)
         return _protect(schema, sample.own, task, sample)
 
-    if is_own:
+    if has_site_statistics:
         raise UsageError(
             f"{path.name} has exact statistics of the site's data, which no privacy budget covers; "
-            f"give {_PUBLIC_SCHEMA}."
+            f"give {_PUBLIC_SCHEMA_ADVICE}."
         )
     raise UsageError(
         f"All members would see {path.name} as it is, and a schema of private rows can reveal single persons; add "
@@ -249,7 +258,7 @@ def _protect(encoding: TableEncoding, path: Path, task: TaskUri, sample: Sample)
     try:
         protected, sentences = protect_encoding(encoding, table, sample.min_patients)
     except DataError as error:
-        raise UsageError(f"{error} You can give {_PUBLIC_SCHEMA} instead.") from error
+        raise UsageError(f"{error} You can give {_PUBLIC_SCHEMA_ADVICE} instead.") from error
 
     logger.warning(
         "All members see the schema of %s: its columns, the values that at least %d persons have, and rounded means "
@@ -265,20 +274,24 @@ def _protect(encoding: TableEncoding, path: Path, task: TaskUri, sample: Sample)
     return protected
 
 
-def _validate_images(name: str, loaded: LoadedData, sample: Sample) -> None:
-    if not loaded.encoding.get("pictures"):
+def _validate_images(name: str, loaded_data: LoadedData, sample: Sample) -> None:
+    """Check that data other than a table may describe a model: it must be images, without a rare class.
+
+    Also warns that all members can find out the classes. ``name`` is the data's name in messages.
+    """
+    if not loaded_data.encoding.get("pictures"):
         raise UsageError(
             f"{name} holds arrays, whose exact means would be part of the model; save them as a table, or write a TASK."
         )
     if sample.has_budget and sample.examples is None:
-        raise UsageError(f"{_BUDGET}; give {_PUBLIC_EXAMPLES}, in a folder for each class.")
+        raise UsageError(f"{_BUDGET_MESSAGE}; give {_PUBLIC_EXAMPLES_ADVICE}, in a folder for each class.")
 
-    parts = (loaded.splits.train, loaded.splits.validation, loaded.splits.test)
-    counts = Counter(loaded.encoding["classes"][label] for part in parts for label in part.labels)
-    rare = sorted(each for each, count in counts.items() if count < sample.min_patients)
-    require_frequent_classes(name, rare, sample.min_patients)
+    parts = (loaded_data.splits.train, loaded_data.splits.validation, loaded_data.splits.test)
+    class_counts = Counter(loaded_data.encoding["classes"][label] for part in parts for label in part.labels)
+    rare_classes = sorted(class_name for class_name, count in class_counts.items() if count < sample.min_patients)
+    require_frequent_classes(name, rare_classes, sample.min_patients)
     logger.warning("All members can find out the classes and the format of %s. Each image counts as one person.", name)
 
 
-def _format(encoding: TableEncoding) -> bytes:
+def _encode_schema(encoding: TableEncoding) -> bytes:
     return json.dumps(encoding.to_json(), indent=1, ensure_ascii=False).encode() + b"\n"

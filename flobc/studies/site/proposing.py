@@ -34,7 +34,7 @@ from flobc.study_proof.proposals import SCHEMA, find_options, name_fold
 from flobc.study_proof.records import Proposal
 from flobc.text.did_you_mean import suggest
 
-_TURN_S = 24 * 3600
+_SERIES_DEADLINE_GAP_S = 24 * 3600
 """The time between the deadlines in a series. After the default week, standing consent still covers the eighth."""
 
 
@@ -91,14 +91,14 @@ def build_proposal(
     Raises:
         UsageError: If no chain can run with these values, or the proposal would reveal a person.
     """
-    invited = _choose_sites(version, terms, origin)
-    counted = [card for card in invited if card.name not in terms.held_out]
-    if not counted:
+    invited_cards = _choose_sites(version, terms, origin)
+    training_cards = [card for card in invited_cards if card.name not in terms.held_out]
+    if not training_cards:
         raise UsageError("--hold-out leaves no site to train; to measure a model, use --start-from with --rounds 0.")
 
     is_masked = bool(given.get("secure_aggregation"))
-    min_sites = _count_min_sites(terms, counted, is_masked=is_masked)
-    if is_masked and _lacks_sizes(terms, counted):  # otherwise one site's claim could move the others' weights
+    min_sites = _choose_min_sites(terms, training_cards, is_masked=is_masked)
+    if is_masked and _lacks_sizes(terms, training_cards):  # otherwise one site's claim could move the others' weights
         given = {"weight_by": "equal", **given}
 
     schema = b""
@@ -106,36 +106,44 @@ def build_proposal(
         task = task if origin is None else continue_task(origin, task)
         schema = _derive_schema(task, given, sample, origin)
 
-    with _entering_task(task, terms.dataset, schema, sample) as (name, data):
-        fixed = {"task": name, "data_dir": data, "trainers": len(counted), "sync": "bsp", "min_updates": min_sites}
-        settings, loaded = resolve({**_inherit(origin), **given, **fixed}, purpose="study")
-        can_compare = not has_capability(loaded, PartitionedTask)
+    with _entering_task(task, terms.dataset, schema, sample) as (task_name, data_directory):
+        fixed_settings = {
+            "task": task_name,
+            "data_dir": data_directory,
+            "trainers": len(training_cards),
+            "sync": "bsp",
+            "min_updates": min_sites,
+        }
+        settings, loaded_task = resolve({**_inherit_settings(origin), **given, **fixed_settings}, purpose="study")
+        can_compare = not has_capability(loaded_task, PartitionedTask)
         if terms.compare_alone and not can_compare:
-            raise UsageError(f"{loaded.name} shows no test examples to compare on; leave --compare-alone out.")
+            raise UsageError(f"{loaded_task.name} shows no test examples to compare on; leave --compare-alone out.")
 
-        genesis, _ = build_genesis(settings, loaded, (), ())
+        genesis, _ = build_genesis(settings, loaded_task, (), ())
         warn_of_single_step(settings.training, settings.params)
-        code = find_task_code(name)
+        code = find_task_code(task_name)
         files = {} if code is None else code.read_files()
 
-    trainers = [card.name for card in counted] if terms.is_training else []
-    approved = version.get_sizes(terms.dataset, trainers) if genesis.params.weights.weight_by == "examples" else {}
+    trainers = [card.name for card in training_cards] if terms.is_training else []
+    approved_sizes = (
+        version.get_sizes(terms.dataset, trainers) if genesis.params.weights.weight_by == "examples" else {}
+    )
     proposal = Proposal(
         version=compute_digest(version),
         name=terms.name,
         purpose=terms.purpose,
-        sites=tuple(card.name for card in invited),
+        sites=tuple(card.name for card in invited_cards),
         dataset=terms.dataset,
         rounds=settings.rounds if terms.is_training else 0,
         min_sites=min_sites,
-        min_validators=_count_validators(terms, counted),
+        min_validators=_choose_min_validators(terms, training_cards),
         deadline_s=terms.deadline_s,
         seed=settings.seed,
         genesis=replace(genesis, salt=secrets.token_bytes(len(genesis.salt))),
         files=files,
         requirements=() if code is None else code.requirements,
         schema=schema,
-        sizes={} if terms.sizes is None else {**approved, **terms.sizes},
+        sizes={} if terms.sizes is None else {**approved_sizes, **terms.sizes},
         known_to_differ=terms.known_to_differ,
         held_out=terms.held_out,
         compare_alone=terms.is_training and can_compare and (terms.compare_alone or is_cheap_alone(genesis.model)),
@@ -160,30 +168,34 @@ def build_series(
             "each site's update; use --hold-out for one site."
         )
 
-    invited = _choose_sites(version, terms, origin)
-    if not 2 <= len(invited) <= MAX_OPEN_PROPOSALS:
+    invited_cards = _choose_sites(version, terms, origin)
+    if not 2 <= len(invited_cards) <= MAX_OPEN_PROPOSALS:
         raise UsageError(f"--leave-one-site-out needs 2 to {MAX_OPEN_PROPOSALS} sites; choose them with --sites.")
     with explaining("The series cannot be proposed", "choose a shorter name"):
-        validate_names(*(name_fold(terms.name, card.name) for card in invited))
+        validate_names(*(name_fold(terms.name, card.name) for card in invited_cards))
 
-    first = build_proposal(version, replace(terms, held_out=(invited[0].name,)), task, given, sample, origin)
-    is_sized = terms.sizes is not None and first.genesis.params.weights.weight_by == "examples"
-    approved = version.get_sizes(terms.dataset, first.sites) if is_sized else {}
-    sizes = approved | first.sizes
+    first_proposal = build_proposal(
+        version, replace(terms, held_out=(invited_cards[0].name,)), task, given, sample, origin
+    )
+    uses_sizes = terms.sizes is not None and first_proposal.genesis.params.weights.weight_by == "examples"
+    approved_sizes = version.get_sizes(terms.dataset, first_proposal.sites) if uses_sizes else {}
+    sizes = approved_sizes | first_proposal.sizes
 
     return [
         replace(
-            first,
-            name=name_fold(terms.name, out),
+            first_proposal,
+            name=name_fold(terms.name, held_out_site),
             series=terms.name,
-            held_out=(out,),
-            deadline_s=first.deadline_s + turn * _TURN_S,
-            min_validators=_count_validators(terms, [card for card in invited if card.name != out]),
-            sizes={name: size for name, size in sizes.items() if name != out},
-            known_to_differ=tuple(name for name in first.known_to_differ if name != out),
+            held_out=(held_out_site,),
+            deadline_s=first_proposal.deadline_s + index * _SERIES_DEADLINE_GAP_S,
+            min_validators=_choose_min_validators(
+                terms, [card for card in invited_cards if card.name != held_out_site]
+            ),
+            sizes={name: size for name, size in sizes.items() if name != held_out_site},
+            known_to_differ=tuple(name for name in first_proposal.known_to_differ if name != held_out_site),
             compare_alone=terms.compare_alone,
         )
-        for turn, out in enumerate(first.sites)
+        for index, held_out_site in enumerate(first_proposal.sites)
     ]
 
 
@@ -200,18 +212,19 @@ def preview_figures(proposal: Proposal, sample: Sample) -> SiteFigures | None:
         return release(describe_site(options, data, sample.min_patients), sample.min_patients, proposal.schema)
 
 
-def _count_min_sites(terms: Terms, counted: list[Card], *, is_masked: bool) -> int:
+def _choose_min_sites(terms: Terms, training_cards: list[Card], *, is_masked: bool) -> int:
+    """Return the fewest sites with which the study may start: the researcher's number, or else a default."""
     if not terms.is_training:
         default = 1
     elif is_masked:
         # If a masked sum needs every site, an attacker gains no second sum by keeping one out (STUDY-27).
-        default = len(counted)
+        default = len(training_cards)
     else:
-        default = min(FEWEST_HIDING, len(counted))
+        default = min(FEWEST_HIDING, len(training_cards))
 
     min_sites = terms.min_sites or default
-    if min_sites > len(counted):
-        raise UsageError(f"--min-sites is {min_sites}, but only {len(counted)} sites are invited; lower it.")
+    if min_sites > len(training_cards):
+        raise UsageError(f"--min-sites is {min_sites}, but only {len(training_cards)} sites are invited; lower it.")
     if is_masked and min_sites < MIN_MASKED_UPDATES:
         raise UsageError(f"{explain_masking_minimum('site')}; invite more sites, or raise --min-sites.")
     return min_sites
@@ -222,14 +235,14 @@ def _lacks_sizes(terms: Terms, trainers: list[Card]) -> bool:
     return not terms.sizes and (terms.sizes is None or not all(card.sizes[terms.dataset] for card in trainers))
 
 
-def _count_validators(terms: Terms, trainers: list[Card]) -> int:
+def _choose_min_validators(terms: Terms, trainers: list[Card]) -> int:
     if not terms.is_training:
         return 0
     with_address = sum(bool(card.address) for card in trainers)
     return terms.min_validators or max(1, min(FEWEST_VALIDATORS, with_address))
 
 
-def _inherit(origin: Origin | None) -> Given:
+def _inherit_settings(origin: Origin | None) -> Given:
     """Return the settings on which the earlier model's digest depends, and the division of the sites' examples."""
     if origin is None:
         return {}
@@ -250,39 +263,50 @@ def _derive_schema(task: TaskUri, given: Given, sample: Sample, origin: Origin |
 
 
 def _choose_sites(version: FederationVersion, terms: Terms, origin: Origin | None) -> list[Card]:
+    """Return the cards of the sites to invite: those that the researcher has named, or else all with the data set.
+
+    By default, a validation leaves out the sites that have trained the earlier model, unless no other site remains.
+    """
     cards = {card.name: card for card in version.cards if terms.dataset in card.sizes}
     if not cards:
-        known = sorted({name for card in version.cards for name in card.sizes})
+        all_datasets = sorted({name for card in version.cards for name in card.sizes})
         raise UsageError(
-            f"No member has a data set {terms.dataset!r}{suggest(terms.dataset, known)} See: flobc federation show"
+            f"No member has a data set {terms.dataset!r}{suggest(terms.dataset, all_datasets)} "
+            "See: flobc federation show"
         )
 
-    named = (*terms.sites, *terms.held_out)
-    for name in named:
+    requested_names = (*terms.sites, *terms.held_out)
+    for name in requested_names:
         if name not in cards:
             raise UsageError(
                 f"{name} is not a member with the data set {terms.dataset}; choose among {', '.join(cards)}."
             )
 
     if terms.sites:
-        return [card for name, card in cards.items() if name in named]
-    trained = origin.trainers if origin and not terms.is_training else ()
-    return [card for name, card in cards.items() if name not in trained] or list(cards.values())
+        return [card for name, card in cards.items() if name in requested_names]
+    earlier_trainers = origin.trainers if origin and not terms.is_training else ()
+    return [card for name, card in cards.items() if name not in earlier_trainers] or list(cards.values())
 
 
 @contextmanager
 def _entering_task(task: str | TaskUri, dataset: str, schema: bytes, sample: Sample) -> Iterator[tuple[str, Path]]:
-    """Context manager: work in the task's folder, and yield its name at a site and its data directory."""
+    """Context manager: set up the folders in which the proposer can load a task just as a site will.
+
+    A task with code is loaded from its own folder, which becomes the working directory.
+
+    Yields:
+        The name that the task has at a site, and the directory with its data.
+    """
     if isinstance(task, TaskUri):
-        with _arrange_data(dataset, sample.path, schema) as data:
+        with _arrange_data(dataset, sample.path, schema) as data_directory:
             # The schema says which columns are unused, so other sites need not have them.
-            yield str(replace(task, path=dataset, schema=SCHEMA if schema else "", drop=())), data
+            yield str(replace(task, path=dataset, schema=SCHEMA if schema else "", drop=())), data_directory
         return
 
-    name, folder = _locate_code(task)
-    reading = nullcontext(sample.path) if find_task_code(task) is None else reading_public_examples(sample)
-    with reading as examples, _arrange_data(dataset, examples, schema) as data, chdir(folder):
-        yield name, data / dataset
+    task_name, folder = _locate_code(task)
+    examples_context = nullcontext(sample.path) if find_task_code(task) is None else reading_public_examples(sample)
+    with examples_context as examples, _arrange_data(dataset, examples, schema) as data_directory, chdir(folder):
+        yield task_name, data_directory / dataset
 
 
 def _locate_code(task: str) -> tuple[str, Path]:
@@ -295,13 +319,13 @@ def _locate_code(task: str) -> tuple[str, Path]:
         if path.name.endswith(COMMON_SUFFIX):
             require_public(path)
 
-    kind, colon, rest = task.partition(":")
-    if kind == SCRIPT:
+    prefix, colon, rest = task.partition(":")
+    if prefix == SCRIPT:
         file, arguments = split_script_name(rest)
         return f"{SCRIPT}:{shlex.join([Path(file).name, *arguments])}", code.folder
-    if kind == "flower":
+    if prefix == "flower":
         return f"flower:. {split_flower_name(rest)[1]}".rstrip(), code.folder
-    return f"{Path(kind).name}{colon}{rest}", code.folder
+    return f"{Path(prefix).name}{colon}{rest}", code.folder
 
 
 @contextmanager

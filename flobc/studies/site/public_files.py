@@ -34,10 +34,12 @@ def read_overview(client: SiteClient) -> Overview:
     try:
         overview = Overview.model_validate_json(data)
     except ValidationError as error:
-        needed = "the same release"
+        needed_release = "the same release"
         with suppress(ValueError, RecursionError):
-            needed = find_release(json.loads(data)) or needed
-        raise DataError(f"The site's {OVERVIEW} cannot be read; use FLoBC as the site does ({needed}).") from error
+            needed_release = find_release(json.loads(data)) or needed_release
+        raise DataError(
+            f"The site's {OVERVIEW} cannot be read; use FLoBC as the site does ({needed_release})."
+        ) from error
 
     if client.has_ended() or not overview.is_running(int(time.time())):
         return overview.model_copy(update={"time_s": 0, "members": {}})

@@ -52,7 +52,7 @@ class RestoreAccount:
 Request = Proposal | StartNow | Stop | CheckAgain | Approve | Decline | RestoreAccount | FederationVersion
 """A ``FederationVersion`` asks the site to approve it as the next one."""
 
-_KINDS: dict[Queue, tuple[type[Any], ...]] = {
+_REQUEST_TYPES_BY_QUEUE: dict[Queue, tuple[type[Any], ...]] = {
     "proposals": (Proposal, StartNow, Stop),
     "decisions": (CheckAgain, Approve, Decline, RestoreAccount, FederationVersion),
 }
@@ -70,7 +70,7 @@ _VERBS = {
 
 def get_queue(request: Request) -> Queue:
     """Return the only queue from which a site takes this request."""
-    return next(queue for queue, kinds in _KINDS.items() if isinstance(request, kinds))
+    return next(queue for queue, kinds in _REQUEST_TYPES_BY_QUEUE.items() if isinstance(request, kinds))
 
 
 def encode_request(request: Request, user: str = "") -> bytes:
@@ -87,12 +87,12 @@ def describe_author(data: bytes, owner: str | None) -> str:
     """
     line, _, _ = data.partition(b"\n")
     _, _, user = line.partition(b" ")
-    stated = user[:MAX_QUOTED].decode(errors="replace")
+    claimed_user = user[:MAX_QUOTED].decode(errors="replace")
 
-    known = owner or "a user of the queue"
-    if stated in ("", owner) or not stated.isprintable():
-        return known
-    return f"{known}, who claims to be {stated}"
+    verified_user = owner or "a user of the queue"
+    if claimed_user in ("", owner) or not claimed_user.isprintable():
+        return verified_user
+    return f"{verified_user}, who claims to be {claimed_user}"
 
 
 def describe_request(request: Request) -> str:
@@ -109,7 +109,7 @@ def decode_request(queue: Queue, data: bytes) -> Request:
     """
     line, _, body = data.partition(b"\n")
     name = line.partition(b" ")[0]
-    kind = next((kind for kind in _KINDS[queue] if kind.__name__.encode() == name), None)
+    kind = next((kind for kind in _REQUEST_TYPES_BY_QUEUE[queue] if kind.__name__.encode() == name), None)
     if kind is None:
         raise DataError(f"the queue {queue} takes no such request")
 

@@ -47,7 +47,7 @@ SHORT_DIGITS = 32
 """People give at least this many digits of a digest. With fewer, a proposer could find two studies that share them."""
 _LAST_DEADLINE_S = 253_402_300_799
 """The end of the year 9999, where Python's dates end."""
-_KINDS = {
+_KIND_DESCRIPTIONS = {
     "description": "a description of the sites' patients; nothing is trained",
     "training": "a training; each site then measures the best model",
     "validation": "a validation of an earlier model; nothing is trained",
@@ -156,7 +156,7 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
 
 def show_design(proposal: Proposal) -> Iterator[tuple[str, str]]:
     """Yield what a proposal asks of any site, as names and values."""
-    yield "kind", _KINDS[proposal.kind]
+    yield "kind", _KIND_DESCRIPTIONS[proposal.kind]
     validators = f", and {proposal.min_validators} of them as validators" if proposal.rounds else ""
     yield "needs", show_count(proposal.min_sites, "site") + validators
     if proposal.held_out:
@@ -175,8 +175,8 @@ def show_design(proposal: Proposal) -> Iterator[tuple[str, str]]:
 
         defaults = describe_params(ChainParams())
         params = describe_params(proposal.genesis.params)
-        changed = {name: value for name, value in params.items() if value != defaults.get(name)}
-        yield "rules", f"FLoBC's own, with {_join(changed)}" if changed else "FLoBC's own"
+        changed_params = {name: value for name, value in params.items() if value != defaults.get(name)}
+        yield "rules", f"FLoBC's own, with {_join(changed_params)}" if changed_params else "FLoBC's own"
 
 
 def show_check(view: StudyView) -> Iterator[tuple[str, str]]:
@@ -232,23 +232,29 @@ def show_weights(study: ProposedStudy) -> Iterator[tuple[str, str]]:
 
 
 def _show_sizes(study: ProposedStudy) -> Iterator[tuple[str, str]]:
+    """Yield the agreed sizes of the training sites, with cautions about sizes that are changed or missing.
+
+    A size is the number of examples by which a site's update is weighted. Without one, the site's own claim counts.
+    """
     proposal = study.proposal
     sizes = {name: proposal.sizes.get(name, 0) for name in proposal.trainers}
     if proposal.sizes:
         meaning = "; these are the shares of the weight if all take part at equal trust" if all(sizes.values()) else ""
         yield "agreed sizes", show_shares(sizes) + meaning
 
-    approved = study.approved_sizes
-    changed = {name: approved.get(name, "none") for name in sizes if sizes[name] != approved.get(name, 0)}
-    if changed:
-        yield "caution", f"the proposer has changed sizes; the members approved {_join(changed)}"
+    approved_sizes = study.approved_sizes
+    changed_sizes = {
+        name: approved_sizes.get(name, "none") for name in sizes if sizes[name] != approved_sizes.get(name, 0)
+    }
+    if changed_sizes:
+        yield "caution", f"the proposer has changed sizes; the members approved {_join(changed_sizes)}"
 
-    claiming = [name for name in sizes if not sizes[name]]
-    if claiming:
+    sites_without_size = [name for name in sizes if not sizes[name]]
+    if sites_without_size:
         limit = "the median, and as the smallest agreed size" if proposal.sizes else "the median"
         meaning = f"a claim counts at most as {limit}, so a large site weighs too little"
-        yield "no agreed size", f"{', '.join(claiming)}; {meaning}"
-    if set(claiming) - approved.keys():
+        yield "no agreed size", f"{', '.join(sites_without_size)}; {meaning}"
+    if set(sites_without_size) - approved_sizes.keys():
         command = f"flobc site card DIR --size {proposal.dataset}=N"
         yield "to approve sizes", f"a site runs {command}, and the members approve the card (`flobc docs sites sizes`)"
 
@@ -279,26 +285,28 @@ def show_code(review: Review, *, is_whole: bool) -> Iterator[str]:
     Without ``is_whole``, files that a steward has approved appear only as their differences.
     """
     proposal = review.study.proposal
-    before = None if review.before is None else review.before.proposal
-    old = {} if before is None else list_sources(before)
+    approved_proposal = None if review.before is None else review.before.proposal
+    approved_sources = {} if approved_proposal is None else list_sources(approved_proposal)
     sources = list_sources(proposal)
 
-    if before is not None:
-        yield f"Compared with {before.name}, which a steward has approved here:"
-        yield from _show_changed_settings(before, proposal)
-        yield from (f"  {name} is removed" for name in old if name not in sources)
+    if approved_proposal is not None:
+        yield f"Compared with {approved_proposal.name}, which a steward has approved here:"
+        yield from _show_changed_settings(approved_proposal, proposal)
+        yield from (f"  {name} is removed" for name in approved_sources if name not in sources)
     for name, source in sources.items():
-        if source == old.get(name) and not is_whole:
+        if source == approved_sources.get(name) and not is_whole:
             yield f"  {name} is unchanged"
 
     for name, source in sources.items():
-        if is_whole or (name not in old and name != SCHEMA):
+        if is_whole or (name not in approved_sources and name != SCHEMA):
             yield from ("", f"{name}:")
             for number, line in enumerate(_split_lines(source), 1):
                 yield f"{number:>5}  {_show_line(line)}"
-        elif name in old and source != old[name]:
+        elif name in approved_sources and source != approved_sources[name]:
             yield from ("", f"{name} has changed:")
-            differences = difflib.unified_diff(_split_lines(old[name]), _split_lines(source), lineterm="", n=3)
+            differences = difflib.unified_diff(
+                _split_lines(approved_sources[name]), _split_lines(source), lineterm="", n=3
+            )
             for line in list(differences)[2:]:  # without the header lines, which would name the two files
                 yield f"  {_show_line(line)}"
 
@@ -323,6 +331,7 @@ def _list_training(proposal: Proposal) -> dict[str, str]:
 
 
 def _list_settings(proposal: Proposal) -> dict[str, object]:
+    """Return by name the settings of a proposal that a review compares with those of an approved study."""
     settings: dict[str, object] = {
         "task": proposal.genesis.task,
         "dataset": proposal.dataset,
@@ -352,6 +361,7 @@ def _join(values: Mapping[str, object]) -> str:
 
 
 def _show_task(proposal: Proposal) -> Iterator[tuple[str, str]]:
+    """Yield a study's task, the data that it reads, its model's size and its code, as names and values."""
     genesis = proposal.genesis
     yield "task", genesis.task
 
@@ -386,19 +396,20 @@ def _show_task(proposal: Proposal) -> Iterator[tuple[str, str]]:
 
 
 def _show_privacy(review: Review) -> str:
+    """Return a study's epsilon, and how much of the data set's privacy budget is spent with and without the study."""
     privacy = review.study.proposal.genesis.params.privacy
     epsilon = compute_trainer_budget(review.study)
     if epsilon is None:
         return "no differential privacy, so updates, models and losses can reveal single patients"
 
-    asked = f"epsilon {epsilon:.3g} at delta {privacy.delta / PICO:g}"
+    study_privacy = f"epsilon {epsilon:.3g} at delta {privacy.delta / PICO:g}"
     dataset = review.dataset
     if dataset is None or dataset.spent is None:
-        return asked
+        return study_privacy
 
-    after = "" if review.view.epsilon_after is None else f", and {review.view.epsilon_after:.3g} with this study"
+    with_study = "" if review.view.epsilon_after is None else f", and {review.view.epsilon_after:.3g} with this study"
     budget = "it has no budget" if dataset.budget is None else f"its budget is {dataset.budget:g}"
-    return f"{asked}; the data set is at {dataset.spent:.3g}{after}; {budget} (at delta {dataset.delta:g})"
+    return f"{study_privacy}; the data set is at {dataset.spent:.3g}{with_study}; {budget} (at delta {dataset.delta:g})"
 
 
 def _list_validators(review: Review) -> list[str]:
@@ -411,25 +422,27 @@ def _list_validators(review: Review) -> list[str]:
     return [card.name for card in review.study.version.cards if card.address and card.name in candidates]
 
 
-def _name_everyone(review: Review) -> str:
+def _describe_all_readers(review: Review) -> str:
     version = review.study.version
     return f"every member of {version.name} ({', '.join(card.name for card in version.cards)}) and Kafka's operator"
 
 
 def _show_report(review: Review) -> str:
+    """Return what the site's report will contain, and who can read it."""
     dataset = review.dataset
-    # A budget can be newer than the report.
+    # The operator may have added the budget after the site had already reported statistics without noise.
     has_reported = review.overview.name in review.view.reported
     if dataset is not None and dataset.budget is not None and not (has_reported and dataset.spent is None):
         return "has no statistics, because the data set has a privacy budget"
 
-    results = "" if review.view.kind == "description" else ", and how well the model does here"
-    hidden = f" It hides fewer than {dataset.min_patients} patients, and has no noise." if dataset else ""
-    return f"counts of patients and table 1{results}, for {_name_everyone(review)}.{hidden}"
+    results_clause = "" if review.view.kind == "description" else ", and how well the model does here"
+    threshold_sentence = f" It hides fewer than {dataset.min_patients} patients, and has no noise." if dataset else ""
+    return f"counts of patients and table 1{results_clause}, for {_describe_all_readers(review)}.{threshold_sentence}"
 
 
 def _show_readers(review: Review) -> Iterator[tuple[str, str]]:
-    everyone = _name_everyone(review)
+    """Yield who can read the site's updates, its scores and the models, as names and values."""
+    everyone = _describe_all_readers(review)
     verb = "are" if review.view.chain else "may be"
     validators = f"the validators, which {verb} {', '.join(_list_validators(review)) or 'none'}"
     proposal = review.study.proposal
@@ -437,17 +450,22 @@ def _show_readers(review: Review) -> Iterator[tuple[str, str]]:
     protection = get_protection(params)
 
     if protection is MASKED:
-        count = len(_list_validators(review))
-        possible = [count] if review.view.chain else range(proposal.min_validators, len(proposal.trainers) + 1)
-        yield "updates go to", f"{everyone}, but masked: {describe_collusion(params, possible)}"
+        num_validators = len(_list_validators(review))
+        possible_validator_counts = (
+            [num_validators] if review.view.chain else range(proposal.min_validators, len(proposal.trainers) + 1)
+        )
+        yield "updates go to", f"{everyone}, but masked: {describe_collusion(params, possible_validator_counts)}"
         yield "shares of masks go to", validators
     elif protection is ENCRYPTED:
         yield "updates go to", validators
     else:
         yield "updates go to", f"{everyone}, because they are not encrypted"
 
-    published = "scores" if has_scores(proposal.genesis) else "metrics"
-    yield f"{published} go to", f"{everyone}: each site's number of examples, its weight, and its validator's losses"
+    published_values = "scores" if has_scores(proposal.genesis) else "metrics"
+    yield (
+        f"{published_values} go to",
+        f"{everyone}: each site's number of examples, its weight, and its validator's losses",
+    )
 
     if protection is ENCRYPTED:
         yield "models go to", f"the sites that take part; a later study with --start-from shows one to {everyone}"
@@ -456,6 +474,7 @@ def _show_readers(review: Review) -> Iterator[tuple[str, str]]:
 
 
 def _list_cautions(review: Review) -> Iterator[str]:
+    """Yield the risks that a steward should weigh before approving a study, or its changed data, as clauses."""
     proposal = review.study.proposal
     if review.view.has_changed_data and get_protection(proposal.genesis.params) is MASKED:
         yield "the sums before and after a change of the data can reveal how this site's update has changed"
@@ -486,6 +505,7 @@ def _list_cautions(review: Review) -> Iterator[str]:
 
 
 def _list_training_cautions(review: Review) -> Iterator[str]:
+    """Yield the risks that follow from a training's aggregation rule, sites, validators and local training."""
     proposal = review.study.proposal
     if (rule := proposal.genesis.params.aggregation.rule) != MEAN:
         yield f"the rule {rule} may make a step from fewer sites than the minimum, so models may reveal single updates"
@@ -502,8 +522,8 @@ def _list_training_cautions(review: Review) -> Iterator[str]:
         yield f"two sums of this study can reveal a site's update, because {variation}"
     if proposal.keep_updates:
         size_bytes = count_update_bytes(proposal)
-        kept = "masked updates" if get_protection(proposal.genesis.params) is MASKED else "updates"
-        yield f"each validator keeps all {kept} ({show_size(size_bytes)}), and can give them to an auditor"
+        kept_updates = "masked updates" if get_protection(proposal.genesis.params) is MASKED else "updates"
+        yield f"each validator keeps all {kept_updates} ({show_size(size_bytes)}), and can give them to an auditor"
 
     if proposal.min_sites < FEWEST_HIDING:
         yield f"with fewer than {FEWEST_HIDING} sites, each can compute the others' updates from the models"
@@ -514,17 +534,17 @@ def _list_training_cautions(review: Review) -> Iterator[str]:
 
     if proposal.min_validators == 1:
         yield "a single validator may be left to decide alone"
-    count = len(_list_validators(review))
-    if count and not get_fault_tolerance(count):
+    num_validators = len(_list_validators(review))
+    if num_validators and not get_fault_tolerance(num_validators):
         yield "with fewer than 4 validators, the study stops if one of them fails"
 
     if is_script(proposal.genesis.task):
         yield "only the script reads the data, so each example that it states counts as a patient"
     training = decode_train_settings(proposal.genesis.training)
-    examples = training.fewest_examples
-    if not proposal.genesis.params.privacy.noise and 0 < examples < FEWEST_EXAMPLES:
+    num_examples = training.fewest_examples
+    if not proposal.genesis.params.privacy.noise and 0 < num_examples < FEWEST_EXAMPLES:
         unit = "step" if training.optimizer == OWN_OPTIMIZER else "example"
-        yield f"an update is learnt from only {show_count(examples, unit)}, so validators may reconstruct them"
+        yield f"an update is learnt from only {show_count(num_examples, unit)}, so validators may reconstruct them"
 
 
 def read_review(client: SiteClient, overview: Overview, view: StudyView) -> Review:
@@ -539,12 +559,14 @@ def read_review(client: SiteClient, overview: Overview, view: StudyView) -> Revi
         FlobcError: If the site's copy of a proposal cannot be read.
     """
     proposed = read_study(client, overview, view)
-    earlier = overview.studies[: overview.studies.index(view)]
-    approved = [read_study(client, overview, other) for other in earlier if other.is_reviewed]
+    earlier_views = overview.studies[: overview.studies.index(view)]
+    approved_studies = [read_study(client, overview, other) for other in earlier_views if other.is_reviewed]
 
-    # A difference helps only if it is from the same task, and an approval holds only for its data set.
-    alike = [other for other in approved if other.proposal.dataset == view.dataset and _is_alike(other, proposed)]
-    return Review(overview, view, proposed, alike[-1] if alike else None)
+    # Showing only the differences helps only with a similar task, and an approval holds only for its own data set.
+    similar_studies = [
+        other for other in approved_studies if other.proposal.dataset == view.dataset and _is_alike(other, proposed)
+    ]
+    return Review(overview, view, proposed, similar_studies[-1] if similar_studies else None)
 
 
 def _is_alike(first: ProposedStudy, second: ProposedStudy) -> bool:

@@ -41,7 +41,7 @@ from flobc.studies.site.review import (
 )
 from flobc.studies.site.study_results import build_results, build_series_results, read_delivery
 
-_KEPT_RESULTS = 8
+_MAX_CACHED_RESULTS = 8
 """Checking a study's reports takes time. A reader compares only a few studies at a time."""
 
 
@@ -92,7 +92,7 @@ class StewardPages:
     def __init__(self, client: SiteClient, options: str) -> None:
         self._client = client
         self._options = options
-        self._get_results = lru_cache(_KEPT_RESULTS)(self._render_results)
+        self._get_results = lru_cache(_MAX_CACHED_RESULTS)(self._render_results)
 
     def resolve(self, path: str) -> Page | bytes:
         """Return the content at a path.
@@ -103,23 +103,33 @@ class StewardPages:
         """
         overview = read_overview(self._client)
         subjects = _list_subjects(overview)
-        singles = (_Subject(view.name, (view,)) for view in overview.studies)
-        known = {subject.digest: subject for subject in (*singles, *subjects)}
-        values = {"overview": overview, "is_running": overview.is_running(int(time.time())), "options": self._options}
+        single_studies = (_Subject(view.name, (view,)) for view in overview.studies)
+        subjects_by_digest = {subject.digest: subject for subject in (*single_studies, *subjects)}
+        common_values = {
+            "overview": overview,
+            "is_running": overview.is_running(int(time.time())),
+            "options": self._options,
+        }
 
         match path.split("/", 2):
             case [""]:
-                return Page("steward_overview.html", {**values, "subjects": subjects})
+                return Page("steward_overview.html", {**common_values, "subjects": subjects})
             case ["log"]:
-                return Page("steward_log.html", {**values, "entries": list(self._list_entries())})
-            case ["studies", digest] if digest in known:
-                reviews = [_describe(read_review(self._client, overview, view)) for view in known[digest].views]
-                return Page("steward_study.html", {**values, "subject": known[digest], "reviews": reviews})
-            case ["results", digest, file] if digest in known:
-                return find_result(self._read_results(known[digest]), file)
+                return Page("steward_log.html", {**common_values, "entries": list(self._list_entries())})
+            case ["studies", digest] if digest in subjects_by_digest:
+                reviews = [
+                    _build_review_values(read_review(self._client, overview, view))
+                    for view in subjects_by_digest[digest].views
+                ]
+                return Page(
+                    "steward_study.html", {**common_values, "subject": subjects_by_digest[digest], "reviews": reviews}
+                )
+            case ["results", digest, file] if digest in subjects_by_digest:
+                return find_result(self._read_results(subjects_by_digest[digest]), file)
         raise NotFoundError("There is no such page, or its study has changed.")
 
     def _list_entries(self) -> Iterator[dict[str, Any]]:
+        """Yield the audit log's entries for the template, with the time as text and the content as lines of JSON."""
         for entry in read_entries(self._client.read(AUDIT_LOG) or b""):
             lines = json.dumps(entry.content, indent=1).splitlines() if entry.content else []
             yield {
@@ -129,12 +139,13 @@ class StewardPages:
             }
 
     def _read_results(self, subject: _Subject) -> dict[str, bytes]:
+        """Return by name the files of a study's or series' results page. Raise NotFoundError without a report."""
         sources = []
         for view in sorted(subject.views, key=lambda view: view.name):
             proof = read_outcome_proof(self._client, view)
             if proof is not None:
-                chain = f"{RESULTS}/{view.name}/{CHAIN}" if CHAIN in view.files else None
-                sources.append((proof, chain))
+                chain_path = f"{RESULTS}/{view.name}/{CHAIN}" if CHAIN in view.files else None
+                sources.append((proof, chain_path))
 
         if not (sources and subject.has_results):
             raise NotFoundError(f"No site has reported results of {subject.name}.")
@@ -143,12 +154,13 @@ class StewardPages:
     def _render_results(
         self, sources: tuple[tuple[OutcomeProof, str | None], ...], *, is_series: bool
     ) -> dict[str, bytes]:
+        """Render the files of a results page. ``sources`` has each study's proof, and its chain's path or None."""
         deliveries = []
-        for proof, chain in sources:
+        for proof, chain_path in sources:
             with TemporaryDirectory() as folder:
-                if chain is not None:
-                    self._client.copy(chain, Path(folder, CHAIN))
-                deliveries.append(read_delivery(read_outcome(proof), Path(folder, CHAIN) if chain else None))
+                if chain_path is not None:
+                    self._client.copy(chain_path, Path(folder, CHAIN))
+                deliveries.append(read_delivery(read_outcome(proof), Path(folder, CHAIN) if chain_path else None))
 
         results = build_series_results(deliveries) if is_series else build_results(deliveries[0])
         return render_results(results)
@@ -164,7 +176,8 @@ def _list_subjects(overview: Overview) -> list[_Subject]:
     return list(subjects.values())
 
 
-def _describe(review: Review) -> dict[str, Any]:
+def _build_review_values(review: Review) -> dict[str, Any]:
+    """Return the values with which the template ``steward_study.html`` shows one study's review."""
     view = review.view
     table = view.site_table
     titles, rows = list_cells(table) if table else ((), ())

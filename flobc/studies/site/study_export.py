@@ -124,7 +124,8 @@ def verify_export(folder: Path, federation_id: bytes | None = None) -> ExportRep
     """
     try:
         require_regular_files(folder)
-        _read_manifest(folder)  # first, because a later format may have other records
+        # Refuse an unknown format before reading any record, because a later format may have other records.
+        _read_manifest(folder)
         if (folder / STUDY).exists():
             outcome = _read_outcome(folder, federation_id)
             return _verify_study(folder, outcome, _find_oldest_format([outcome]))
@@ -188,77 +189,98 @@ def _find_oldest_format(outcomes: Iterable[Outcome]) -> int:
     return min((report.page_format for report in reports), default=PAGE_FORMAT)
 
 
-def _check_page(results: Results, folder: Path, oldest: int) -> tuple[list[str], list[str]]:
-    """Compare a page of this release's format with the reports. ``oldest`` is the oldest signed format.
+def _check_page(results: Results, folder: Path, oldest_signed_format: int) -> tuple[list[str], list[str]]:
+    """Compare the folder's results page and its tables with the results that follow from the signed reports.
 
-    Return the proven files, and sentences about what was not checked. Raise DataError if the page differs.
+    Args:
+        results: The results, as computed from the reports.
+        folder: The folder with the page.
+        oldest_signed_format: The oldest page format that a report names. The page counts as having at least this
+            format, so that an edit of the unsigned manifest cannot turn off the comparison.
+
+    Returns:
+        The names of the proven files, and sentences about what was not checked, such as a page of an earlier format.
+
+    Raises:
+        DataError: If the page differs from the results.
     """
-    page_format = max(_read_manifest(folder)[0], oldest)
+    page_format = max(_read_manifest(folder)[0], oldest_signed_format)
     if page_format < PAGE_FORMAT:
         return [], [
             f"{PAGE} and its tables have the earlier format {page_format}, and were not checked; get a new page from "
             f"the signed reports with: flobc explorer {folder}"
         ]
-    if unchecked := check_results(results, folder):
-        return [], unchecked
+    if unchecked_sentences := check_results(results, folder):
+        return [], unchecked_sentences
 
-    proven = list(FILES)
+    proven_files = list(FILES)
     manifest = (folder / RESULTS_MANIFEST).read_bytes()
     if is_as_written(manifest, json.dumps(describe_format(_FORMAT)).encode()):
-        proven.append(RESULTS_MANIFEST)
-    return proven, []
+        proven_files.append(RESULTS_MANIFEST)
+    return proven_files, []
 
 
-def _verify_study(folder: Path, outcome: Outcome, oldest: int) -> ExportReport:
+def _verify_study(folder: Path, outcome: Outcome, oldest_signed_format: int) -> ExportReport:
+    """Verify one study's model, chain and results page against its ``outcome``, which has the verified records."""
     _, release = _read_manifest(folder)
     study = outcome.study
-    result = verify_result(study, folder) if (folder / CHAIN).exists() or (folder / MODEL).exists() else None
-    delivery = read_delivery(outcome, folder / CHAIN if result else None)
+    verified_result = verify_result(study, folder) if (folder / CHAIN).exists() or (folder / MODEL).exists() else None
+    delivery = read_delivery(outcome, folder / CHAIN if verified_result else None)
     results = build_results(delivery)
 
-    proven, unchecked = _check_page(results, folder, oldest)
-    proven += list_proven((folder / STUDY).read_bytes())
-    # ``_read_outcome`` has checked each file with such a name.
-    proven += [get_record_path(cls, card.name) for cls in FOLDERS for card in study.proposed.version.cards]
-    missing = list_missing(Report, study, outcome.reports) | list_missing(Status, study, outcome.statuses)
-    if result is None and study.proposed.proposal.rounds:
-        missing |= dict.fromkeys((CHAIN, MODEL), MISSING)
-    files = build_inventory(_list_files_outside(folder, CHAIN, MODEL), proven, missing)
+    proven_files, unchecked = _check_page(results, folder, oldest_signed_format)
+    proven_files += list_proven((folder / STUDY).read_bytes())
+    # ``_read_outcome`` has already verified each record file that is named after a member.
+    proven_files += [
+        get_record_path(record_type, card.name) for record_type in FOLDERS for card in study.proposed.version.cards
+    ]
+    missing_files = list_missing(Report, study, outcome.reports) | list_missing(Status, study, outcome.statuses)
+    if verified_result is None and study.proposed.proposal.rounds:
+        missing_files |= dict.fromkeys((CHAIN, MODEL), MISSING)
+    inventory = build_inventory(_list_files_outside(folder, CHAIN, MODEL), proven_files, missing_files)
 
-    report = ExportReport((delivery,), results, tuple(unchecked), release, incomplete=None, headers=(), files=files)
-    if result is None:
+    report = ExportReport((delivery,), results, tuple(unchecked), release, incomplete=None, headers=(), files=inventory)
+    if verified_result is None:
         return report
 
-    for name, status in result.statuses.items():
+    for name, status in verified_result.statuses.items():
         require(outcome.statuses.get(name) == status, f"{get_record_path(Status, name)} is not the one in {MODEL}")
-    return replace(report, incomplete=result.incomplete, headers=result.headers, files=files.join(result.files))
+    return replace(
+        report,
+        incomplete=verified_result.incomplete,
+        headers=verified_result.headers,
+        files=inventory.join(verified_result.files),
+    )
 
 
 def _verify_series(folder: Path, federation_id: bytes | None) -> ExportReport:
+    """Verify the folder of each study in a series (a fold), and then the page that combines their results."""
     require(not any((folder / name).exists() for name in (MODEL, CHAIN, REPORTS)), f"it has no {STUDY}")
 
     outcomes = {path: _read_outcome(path, federation_id) for path in sorted((folder / FOLDS).glob("[!.]*"))}
-    oldest = _find_oldest_format(outcomes.values())
-    folds = {f"{FOLDS}/{path.name}": _verify_study(path, outcome, oldest) for path, outcome in outcomes.items()}
+    oldest_signed_format = _find_oldest_format(outcomes.values())
+    folds = {
+        f"{FOLDS}/{path.name}": _verify_study(path, outcome, oldest_signed_format) for path, outcome in outcomes.items()
+    }
     deliveries = tuple(fold.deliveries[0] for fold in folds.values())
 
     results = build_series_results(deliveries)
-    proven, unchecked = _check_page(results, folder, oldest)
+    proven_files, unchecked = _check_page(results, folder, oldest_signed_format)
 
     proposal = deliveries[0].outcome.study.proposed.proposal
-    expected = {f"{FOLDS}/{name_fold(proposal.series, site)}" for site in proposal.sites}
-    missing = dict.fromkeys(expected - folds.keys(), MISSING)
-    files = build_inventory(_list_files_outside(folder, *folds), proven, missing)
+    expected_folders = {f"{FOLDS}/{name_fold(proposal.series, site)}" for site in proposal.sites}
+    missing_folders = dict.fromkeys(expected_folders - folds.keys(), MISSING)
+    inventory = build_inventory(_list_files_outside(folder, *folds), proven_files, missing_folders)
     for path, fold in folds.items():
         name = fold.deliveries[0].outcome.study.proposed.proposal.name
         require(path == f"{FOLDS}/{name}", f"{path!r} holds the study {name}")
-        files = files.join(fold.files, path)
+        inventory = inventory.join(fold.files, path)
         unchecked += fold.unchecked
 
     incomplete = next((fold.incomplete for fold in folds.values() if fold.incomplete), None)
     _, release = _read_manifest(folder)
     return ExportReport(
-        deliveries, results, tuple(dict.fromkeys(unchecked)), release, incomplete, headers=(), files=files
+        deliveries, results, tuple(dict.fromkeys(unchecked)), release, incomplete, headers=(), files=inventory
     )
 
 

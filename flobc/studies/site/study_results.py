@@ -31,17 +31,19 @@ from flobc.study_proof.proposals import ProposedStudy
 from flobc.study_proof.record_files import describe_end
 from flobc.study_proof.records import Gap, Proposal
 
-_GAPS: dict[Gap, str] = {
+_GAP_DESCRIPTIONS: dict[Gap, str] = {
     "": "",
     "privacy": "publishes no figures, because they would have no differential privacy",
     "task": "has no figures, because the task shows no test examples",
     "failure": "could not measure the model",
 }
-_SCALING = (
+_SCALING_SENTENCE = (
     "All sites used the means and standard deviations of the proposal's schema. Unless the proposer supplied others, "
     "these are rounded figures of all its included rows, also those for validation and test."
 )
-_EARLIER_SCALING = "All sites used the earlier model's means and standard deviations, from the proposal's schema."
+_EARLIER_SCALING_SENTENCE = (
+    "All sites used the earlier model's means and standard deviations, from the proposal's schema."
+)
 
 
 @dataclass(frozen=True)
@@ -69,25 +71,40 @@ def read_delivery(outcome: Outcome, chain: Path | None) -> Delivery:
     study = outcome.study
     proposal = study.proposed.proposal
     if chain is None:
-        model = find_reported_model(outcome.reports) if proposal.rounds else proposal.start_digest
-        settings = tuple(describe_settings(study.genesis)) if proposal.rounds else ()
-        return Delivery(_ignore_others(outcome, model), model, settings, settings)
+        model_digest = find_reported_model(outcome.reports) if proposal.rounds else proposal.start_digest
+        settings_sentences = tuple(describe_settings(study.genesis)) if proposal.rounds else ()
+        return Delivery(
+            _ignore_other_models(outcome, model_digest), model_digest, settings_sentences, settings_sentences
+        )
 
     with closing(ExportReader(chain)) as reader:
         height = choose_height(reader)
-        model = reader.require_block(height).header.model if height else study.genesis.initial_model
-        settings = tuple(describe_last_settings(reader))
-        training, remarks = describe_training(reader, build_annotations(study).sites, height)
+        model_digest = reader.require_block(height).header.model if height else study.genesis.initial_model
+        settings_sentences = tuple(describe_last_settings(reader))
+        training_sentences, remarks = describe_training(reader, build_annotations(study).sites, height)
         if reader.height < proposal.rounds:
-            training += (f"{proposal.rounds} rounds were planned, but too few sites' scripts had steps left.",)
-    return Delivery(_ignore_others(outcome, model), model, training, settings, remarks, has_chain=True, height=height)
+            training_sentences += (
+                f"{proposal.rounds} rounds were planned, but too few sites' scripts had steps left.",
+            )
+    return Delivery(
+        _ignore_other_models(outcome, model_digest),
+        model_digest,
+        training_sentences,
+        settings_sentences,
+        remarks,
+        has_chain=True,
+        height=height,
+    )
 
 
-def _ignore_others(outcome: Outcome, model: bytes | None) -> Outcome:
-    """Keep the reports of ``model``. What a reader of the board has ignored is not signed, so no page shows it."""
+def _ignore_other_models(outcome: Outcome, model: bytes | None) -> Outcome:
+    """Return the outcome with only the reports of ``model``. The reports of other models are listed as ignored.
+
+    The outcome's previous list of ignored reports is dropped: no site has signed it, so no page may show it.
+    """
     reports = {name: report for name, report in outcome.reports.items() if report.model == model}
-    others = {IgnoredReport(name, "of another model") for name in outcome.reports if name not in reports}
-    return replace(outcome, reports=reports, ignored=tuple(sorted(others)))
+    ignored_reports = {IgnoredReport(name, "of another model") for name in outcome.reports if name not in reports}
+    return replace(outcome, reports=reports, ignored=tuple(sorted(ignored_reports)))
 
 
 def build_results(delivery: Delivery) -> Results:
@@ -111,16 +128,16 @@ def build_series_results(folds: Sequence[Delivery]) -> Results:
         DataError: If the studies do not belong to one series, or two of them hold out the same site.
     """
     studies = [fold.outcome.study.proposed for fold in folds]
-    terms = set(map(_get_series_terms, studies))
-    require(len(terms) == 1 and studies[0].proposal.series, "the studies are not of one series")
+    distinct_terms = set(map(_get_series_terms, studies))
+    require(len(distinct_terms) == 1 and studies[0].proposal.series, "the studies are not of one series")
     proposal = studies[0].proposal
-    by_site = {study.proposal.held_out[0]: fold for study, fold in zip(studies, folds, strict=True)}
-    require(len(by_site) == len(folds), "two studies of the series hold out the same site")
+    folds_by_held_out_site = {study.proposal.held_out[0]: fold for study, fold in zip(studies, folds, strict=True)}
+    require(len(folds_by_held_out_site) == len(folds), "two studies of the series hold out the same site")
 
     sites = []
     for name in proposal.sites:
-        if name in by_site:
-            sites.append(_describe_site(by_site[name], name))
+        if name in folds_by_held_out_site:
+            sites.append(_describe_site(folds_by_held_out_site[name], name))
         else:
             sites.append(SiteResult(name, None, "these results lack the study without it", is_external=True))
 
@@ -128,8 +145,13 @@ def build_series_results(folds: Sequence[Delivery]) -> Results:
         f"Each site was held out in turn. The others trained a model for {proposal.rounds} rounds, and chose the best "
         "round on their own validation patients. The held-out site then measured this model."
     )
-    recomputed = ((f"recomputed without {name}", describe_recomputed(fold.outcome)) for name, fold in by_site.items())
-    trained = (f"Without {name}: {', '.join(fold.outcome.study.trainers)}." for name, fold in by_site.items())
+    recomputation_rows = (
+        (f"recomputed without {name}", describe_recomputed(fold.outcome))
+        for name, fold in folds_by_held_out_site.items()
+    )
+    trainer_sentences = (
+        f"Without {name}: {', '.join(fold.outcome.study.trainers)}." for name, fold in folds_by_held_out_site.items()
+    )
     notes = (note for fold in folds for note in (*_list_notes(fold), *_list_departures(fold)))
 
     return Results(
@@ -140,14 +162,14 @@ def build_series_results(folds: Sequence[Delivery]) -> Results:
         methods=(
             *_describe_proposal(proposal),
             design,
-            *_merge_settings(by_site),
-            f"These sites trained. {' '.join(trained)}",
+            *_merge_settings(folds_by_held_out_site),
+            f"These sites trained. {' '.join(trainer_sentences)}",
         ),
         notes=tuple(dict.fromkeys(notes)),
         provenance=(
             _name_federation(folds[0]),
             *((f"study {each.proposal.name}", each.id.hex()) for each in studies),
-            *recomputed,
+            *recomputation_rows,
         ),
     )
 
@@ -171,6 +193,7 @@ def describe_absence(outcome: Outcome, name: str) -> str:
 
 
 def _describe_site(delivery: Delivery, name: str) -> SiteResult:
+    """Return one site's entry in the results: its reported statistics, or the reason why there are none."""
     outcome = delivery.outcome
     proposed = outcome.study.proposed
     remarks = delivery.remarks.get(name, ())
@@ -188,7 +211,7 @@ def _describe_site(delivery: Delivery, name: str) -> SiteResult:
     return SiteResult(
         name=name,
         figures=parse_figures(report.figures) if report.figures else None,
-        gap=_GAPS[report.gap],
+        gap=_GAP_DESCRIPTIONS[report.gap],
         is_external=report.is_external,
         may_have_trained=report.may_have_trained,
         remarks=remarks,
@@ -197,6 +220,7 @@ def _describe_site(delivery: Delivery, name: str) -> SiteResult:
 
 
 def _describe_proposal(proposal: Proposal) -> Iterator[str]:
+    """Yield the sentences of the methods section about a study's task, its inputs and its division of the data."""
     has_model = proposal.kind != "description"
     try:
         schema = read_encoding(json.loads(proposal.schema), "The schema") if proposal.schema else None
@@ -208,7 +232,7 @@ def _describe_proposal(proposal: Proposal) -> Iterator[str]:
     yield from describe_task(proposal.genesis, schema, has_model=has_model)
     if not has_model:
         return
-    yield from describe_inputs(schema, _SCALING if proposal.start is None else _EARLIER_SCALING)
+    yield from describe_inputs(schema, _SCALING_SENTENCE if proposal.start is None else _EARLIER_SCALING_SENTENCE)
     if proposal.rounds:
         yield from describe_split(proposal.genesis, schema)
 
@@ -229,6 +253,7 @@ def _describe_design(delivery: Delivery) -> Iterator[str]:
 
 
 def _list_notes(delivery: Delivery) -> Iterator[str]:
+    """Yield the caveats that a reader of a study's results must know, such as an early stop or a missing chain."""
     outcome = delivery.outcome
     proposal = outcome.study.proposed.proposal
 
@@ -243,8 +268,8 @@ def _list_notes(delivery: Delivery) -> Iterator[str]:
             "trained it. If they did, the results are too good."
         )
     if delivery.height == 0:
-        first = "an untrained model" if proposal.start is None else "the earlier model unchanged"
-        yield f"No round of {proposal.name} lowered the validators' loss, so the study delivers {first}."
+        first_model = "an untrained model" if proposal.start is None else "the earlier model unchanged"
+        yield f"No round of {proposal.name} lowered the validators' loss, so the study delivers {first_model}."
 
     if proposal.rounds and not delivery.has_chain:
         yield (

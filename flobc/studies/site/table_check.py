@@ -47,15 +47,22 @@ class TableCheck:
         """Check that the table has every column that the study reads. The error names all that it lacks."""
         schema = self._schema
         options = self._options
-        dividing = (options.group_by or schema.group_by, options.split_by or schema.split_by)
-        outcome = (schema.label.name, schema.time.name if schema.time else "")
-        needed = (*outcome, *schema.inputs, *dividing, *(parse_criterion(each)[0] for each in options.where))
+        split_columns = (options.group_by or schema.group_by, options.split_by or schema.split_by)
+        outcome_columns = (schema.label.name, schema.time.name if schema.time else "")
+        needed_columns = (
+            *outcome_columns,
+            *schema.inputs,
+            *split_columns,
+            *(parse_criterion(criterion)[0] for criterion in options.where),
+        )
 
-        present = self._table.columns
-        spare = [name for name in present if name not in needed]
-        missing = [name for name in dict.fromkeys(needed) if name and name not in present]
-        if missing:
-            raise DataError(" ".join(f"The table has no column {name!r}{suggest(name, spare)}" for name in missing))
+        table_columns = self._table.columns
+        unused_columns = [name for name in table_columns if name not in needed_columns]
+        missing_columns = [name for name in dict.fromkeys(needed_columns) if name and name not in table_columns]
+        if missing_columns:
+            raise DataError(
+                " ".join(f"The table has no column {name!r}{suggest(name, unused_columns)}" for name in missing_columns)
+            )
 
     @cached_property
     def _included(self) -> Table:
@@ -68,9 +75,10 @@ class TableCheck:
         return sha256(" ".join(places).encode()).hexdigest()
 
     def list_findings(self, min_patients: int) -> Iterator[Finding]:
-        """Yield the signs of other codes and other units, and of data that is not read.
+        """Yield the signs that the table has other codes or units than the schema, and of data that is not read.
 
-        Other members can notice a warning, because the site then waits. So what few patients cause is only a note.
+        A warning makes the site wait for its steward, which the other members can notice. So a difference that fewer
+        than ``min_patients`` patients cause is only a note.
         """
         schema = self._schema
         table = self._included
@@ -90,8 +98,8 @@ class TableCheck:
                 yield Finding(topic="codes", level="warning", sentence=sentence[:MAX_SENTENCE])
         yield from _compare_persons(persons, schema)
 
-        compared = schema.columns if schema.label.classes else (schema.label.column, *schema.columns)
-        for column in compared:
+        compared_columns = schema.columns if schema.label.classes else (schema.label.column, *schema.columns)
+        for column in compared_columns:
             if column.kind in _TOPICS:
                 yield from self._compare_column(column, persons)
 
@@ -99,23 +107,30 @@ class TableCheck:
             yield Finding(topic="data", level="warning", sentence=sentence[:MAX_SENTENCE])
 
     def _compare_column(self, column: Column, persons: Persons) -> Iterator[Finding]:
-        """Yield the signs that a column has other codes or other units than the schema expects."""
-        alone = TableEncoding(Label(self._schema.label.name, classes=("",)), (column,))  # no class is compared
-        if self._options.where and column.kind == "number" and self._fits_whole_table(alone):
+        """Yield the signs that a column has other codes or other units than the schema expects.
+
+        A difference is a warning if it remains without the column's rare values, and otherwise only a note.
+        """
+        # A schema with only this column. Its label is a placeholder, so that no class of the outcome is compared.
+        column_schema = TableEncoding(Label(self._schema.label.name, classes=("",)), (column,))
+        if self._options.where and column.kind == "number" and self._fits_whole_table(column_schema):
             return
 
         topic = _TOPICS[column.kind]
-        common = compare_with_schema(_omit_rare(column, persons), alone, "the study")
-        for sentence in common:
+        common_differences = compare_with_schema(_omit_rare(column, persons), column_schema, "the study")
+        for sentence in common_differences:
             yield Finding(topic=topic, level="warning", sentence=sentence[:MAX_SENTENCE])
 
-        if not common:
-            for sentence in compare_with_schema(self._included, alone, "the study"):
+        if not common_differences:
+            for sentence in compare_with_schema(self._included, column_schema, "the study"):
                 note = f"Because of a few patients, {sentence}"
                 yield Finding(topic=topic, level="note", sentence=note[:MAX_SENTENCE])
 
     def _fits_whole_table(self, schema: TableEncoding) -> bool:
-        """The schema may describe the whole cohort, from which a subgroup differs by nature."""
+        """Return whether the whole table, before the study's criteria are applied, agrees with ``schema``.
+
+        The schema may describe the whole cohort, from which an eligible subgroup differs by nature.
+        """
         try:
             return not compare_with_schema(self._table, schema, "the study")
         except DataError:  # of a row that the study does not read
@@ -126,11 +141,13 @@ def _compare_persons(persons: Persons, schema: TableEncoding) -> Iterator[Findin
     """Warn if the schema counts each visit as a patient, because one patient could then pass the threshold alone."""
     table = persons.table
     columns = [Column(name, "unused") for name in table.columns]
-    own = find_person_column(table, columns, schema.encode_labels(table))
-    if persons.min_patients > 1 and len(np.unique(identify_persons(table, own))) < len(np.unique(persons.numbers)):
+    person_column = find_person_column(table, columns, schema.encode_labels(table))
+    if persons.min_patients > 1 and len(np.unique(identify_persons(table, person_column))) < len(
+        np.unique(persons.numbers)
+    ):
         sentence = (
-            f"The study counts rows with the same {own!r} as different patients. If this column identifies patients, "
-            "the report can show a single one."
+            f"The study counts rows with the same {person_column!r} as different patients. If this column "
+            "identifies patients, the report can show a single one."
         )
         yield Finding(topic="codes", level="warning", sentence=sentence[:MAX_SENTENCE])
 
@@ -138,16 +155,21 @@ def _compare_persons(persons: Persons, schema: TableEncoding) -> Iterator[Findin
 def _identifies_persons(column: Column, persons: Persons) -> bool:
     """Return whether a column that the schema calls a category looks like an identifier or a quantity.
 
-    Table 1 tells 0 from "fewer than 5", so a proposer could list the record numbers or ages that it asks about.
+    Table 1 distinguishes 0 from "fewer than 5". So a proposer could list record numbers or ages as categories, and
+    learn which of them occur at the site.
     """
     if column.kind != "category" or not column.width or persons.min_patients == 1:
         return False
 
     counts = persons.count(read_categories(column, persons.table))
     del counts[""]
-    unique_values = list(counts.values()).count(1)
-    if 2 * unique_values > max(counts.total(), persons.min_patients):
+
+    # An identifier: most persons have a value that nobody else has.
+    num_unique_values = list(counts.values()).count(1)
+    if 2 * num_unique_values > max(counts.total(), persons.min_patients):
         return True
+
+    # A quantity: there are many values, some are rare, and they read as numbers or dates.
     if len(counts) <= MOST_DISCRETE_VALUES or min(counts.values()) >= persons.min_patients:
         return False
 

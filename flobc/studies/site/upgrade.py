@@ -12,22 +12,28 @@ from flobc.studies.site.requests import Decline, decode_request
 
 
 def require_no_old_study(state: SiteState, decisions: Iterable[bytes] = ()) -> None:
-    """Check that the site can continue each running study, unless one of the waiting ``decisions`` leaves it.
+    """Check that the site runs no study of an earlier protocol version, which this release could not continue.
+
+    Args:
+        state: What the site has stored.
+        decisions: The steward's encoded requests that still wait. A study that one of them declines does not count.
 
     Raises:
         OldVersionError: If a running study has an earlier protocol version.
     """
-    left = set()
-    for data in decisions:
+    declined_ids = set()
+    for encoded_request in decisions:
         with suppress(DataError):  # the site refuses it later
-            if isinstance(request := decode_request("decisions", data), Decline):
-                left.add(request.study)
+            if isinstance(request := decode_request("decisions", encoded_request), Decline):
+                declined_ids.add(request.study)
 
-    running = (item for item in state.participations if item.proof and not item.end and item.study not in left)
-    if old := [item for item in running if not is_current_protocol(item.protocol)]:
-        names = ", ".join(item.name for item in old)
+    running = (
+        study for study in state.participations if study.proof and not study.end and study.study not in declined_ids
+    )
+    if old_studies := [study for study in running if not is_current_protocol(study.protocol)]:
+        names = ", ".join(study.name for study in old_studies)
         raise OldVersionError(
             f"This release cannot take over the site while it runs {names}, so nothing was changed. Such a study has "
-            f"{describe_protocol(old[0].protocol)}. Let it end with that release, or leave it with: flobc study "
-            f"decline {old[0].name} --reason TEXT"
+            f"{describe_protocol(old_studies[0].protocol)}. Let it end with that release, or leave it with: "
+            f"flobc study decline {old_studies[0].name} --reason TEXT"
         )
