@@ -48,7 +48,7 @@ class TimeoutH11Protocol(H11Protocol):
     """HTTP/1.1 with time limits: closes connections of clients that send their requests too slowly."""
 
     _deadline: asyncio.TimerHandle | None = None
-    _awaited: Any = None
+    _awaited_state: Any = None
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """Accept a connection.
@@ -79,18 +79,19 @@ class TimeoutH11Protocol(H11Protocol):
 
     def _set_deadline(self) -> None:
         """Start the time limit for a part of a request at its first byte. Later bytes do not extend the time limit."""
-        awaited = self.conn.their_state
-        if awaited is self._awaited:
+        client_state = self.conn.their_state
+        if client_state is self._awaited_state:
             return
 
         self._clear_deadline()
-        limit_s = {h11.IDLE: HEAD_S, h11.SEND_BODY: BODY_S}.get(awaited)
+        # In the state IDLE, the server waits for a request's headers. In SEND_BODY, it waits for the body.
+        limit_s = {h11.IDLE: HEAD_S, h11.SEND_BODY: BODY_S}.get(client_state)
         if limit_s is not None:
-            self._awaited = awaited
+            self._awaited_state = client_state
             self._deadline = self.loop.call_later(limit_s, self.transport.abort)
 
     def _clear_deadline(self) -> None:
-        self._awaited = None
+        self._awaited_state = None
         if self._deadline is not None:
             self._deadline.cancel()
             self._deadline = None
@@ -100,19 +101,19 @@ class ConnectionLimiter:
     """Counts live streams in total and by address. Its methods must all be called on the same event loop."""
 
     def __init__(self) -> None:
-        self._taken: Counter[str] = Counter()
+        self._streams_by_address: Counter[str] = Counter()
 
     def take(self, address: str) -> bool:
         """Return whether another stream is allowed for an address; if so, the caller must later call ``leave``."""
-        if self._taken.total() >= MAX_STREAMS or self._taken[address] >= MAX_STREAMS_EACH:
+        if self._streams_by_address.total() >= MAX_STREAMS or self._streams_by_address[address] >= MAX_STREAMS_EACH:
             return False
-        self._taken[address] += 1
+        self._streams_by_address[address] += 1
         return True
 
     def leave(self, address: str) -> None:
         """Release a stream's place."""
-        self._taken[address] -= 1
-        self._taken += Counter()  # removes addresses without streams
+        self._streams_by_address[address] -= 1
+        self._streams_by_address += Counter()  # removes addresses without streams
 
 
 class EventStream(StreamingResponse):
@@ -154,14 +155,14 @@ HEADERS = {
     "cache-control": "no-cache",
 }
 LOCAL_HOSTS = ("127.0.0.1", "localhost")
-_ENCODED = [(name.encode(), value.encode()) for name, value in HEADERS.items()]
+_ENCODED_HEADERS = [(name.encode(), value.encode()) for name, value in HEADERS.items()]
 
 
 def build_site(explorer: Explorer, host: str) -> Site:
     """Return the ASGI application of an explorer on ``host``; the caller starts and closes the explorer."""
     pages = Pages(explorer)
     training = TrainingPages(explorer)
-    live = _Live(explorer)
+    live = _LiveHandlers(explorer)
 
     @contextlib.asynccontextmanager
     async def lifespan(_: Starlette) -> AsyncIterator[None]:
@@ -216,7 +217,7 @@ def wrap(site: Site, routes: Sequence[Route | Mount], meter: Meter, host: str) -
     """
     if host in LOCAL_HOSTS:
         site = TrustedHostMiddleware(site, LOCAL_HOSTS)
-    names = {item.app if isinstance(item, Mount) else item.endpoint: item.path for item in routes}
+    paths_by_endpoint = {route.app if isinstance(route, Mount) else route.endpoint: route.path for route in routes}
 
     async def answer(scope: Any, receive: Any, send: Any) -> None:
         start_s = time.monotonic()
@@ -225,19 +226,19 @@ def wrap(site: Site, routes: Sequence[Route | Mount], meter: Meter, host: str) -
         async def send_and_count(message: Any) -> None:
             nonlocal is_measured
             headers = [*message.get("headers", ())]
-            page = names.get(scope.get("endpoint"), OTHER)
+            page = paths_by_endpoint.get(scope.get("endpoint"), OTHER)
 
             if message["type"] == "http.response.start":
-                defaults = [(name, value) for name, value in _ENCODED if name not in dict(headers)]
-                await send({**message, "headers": headers + defaults})
+                missing_headers = [(name, value) for name, value in _ENCODED_HEADERS if name not in dict(headers)]
+                await send({**message, "headers": headers + missing_headers})
                 meter.add("flobc_web_requests_total", page=page, status=str(message["status"]))
                 # A stream stays open, so only the time to its start is measured.
-                is_over = any(name == b"content-type" and STREAM in value for name, value in headers)
+                has_ended = any(name == b"content-type" and STREAM in value for name, value in headers)
             else:
                 await send(message)
-                is_over = not message.get("more_body", False)
+                has_ended = not message.get("more_body", False)
 
-            if is_over and not is_measured:
+            if has_ended and not is_measured:
                 is_measured = True
                 meter.observe("flobc_web_request_seconds", time.monotonic() - start_s, page=page)
 
@@ -268,7 +269,7 @@ def describe_error(error: Exception) -> tuple[int, str]:
     return 502, str(error)
 
 
-class _Live:
+class _LiveHandlers:
     """Request handlers for verification by the light client, and for a limited number of live streams."""
 
     def __init__(self, explorer: Explorer) -> None:
@@ -286,10 +287,10 @@ class _Live:
         return RedirectResponse("/verify", 303)
 
     async def chain(self, request: Request) -> Response:
-        return self._send(request, self._explorer.hub.stream())
+        return self._start_stream(request, self._explorer.hub.stream())
 
     async def verification(self, request: Request) -> Response:
-        return self._send(request, self._stream_verification())
+        return self._start_stream(request, self._stream_verification())
 
     async def _stream_verification(self) -> AsyncIterator[bytes]:
         """Yield the progress of the verification until it has ended."""
@@ -301,7 +302,7 @@ class _Live:
                 return
             await asyncio.sleep(POLL_S)
 
-    def _send(self, request: Request, stream: AsyncIterator[bytes]) -> Response:
+    def _start_stream(self, request: Request, stream: AsyncIterator[bytes]) -> Response:
         """Start a stream, or answer with status 503 if the limit is reached."""
         address = "" if request.client is None else request.client.host
         if not self._limiter.take(address):

@@ -62,15 +62,15 @@ class BackgroundExplorer:
 
 def _serve(root: Path, listener: socket.socket, child_end: socket.socket) -> None:
     """Run the explorer until the run's process ends or closes its end of the socket pair."""
-    for number in (signal.SIGTERM, signal.SIGHUP):
+    for signal_number in (signal.SIGTERM, signal.SIGHUP):
         # Signals to the process group reach this process too, but only the run's process decides when to stop.
-        signal.signal(number, signal.SIG_IGN)
+        signal.signal(signal_number, signal.SIG_IGN)
     os.nice(NICENESS)
 
-    is_over = threading.Event()
-    threading.Thread(target=_watch, args=(child_end, is_over), name="flobc-parent", daemon=True).start()
+    parent_ended = threading.Event()
+    threading.Thread(target=_wait_for_parent, args=(child_end, parent_ended), name="flobc-parent", daemon=True).start()
     while not is_run_directory(root):
-        if is_over.wait(POLL_S):
+        if parent_ended.wait(POLL_S):
             return
 
     reader = open_chain(root)
@@ -78,12 +78,12 @@ def _serve(root: Path, listener: socket.socket, child_end: socket.socket) -> Non
     server = WebServer(Explorer(reader, is_trusted=True, annotations=find_annotations(root)))
     server.start_on(listener, HOST)
     try:
-        is_over.wait()
+        parent_ended.wait()
     finally:
         server.stop()
 
 
-def _watch(child_end: socket.socket, is_over: threading.Event) -> None:
+def _wait_for_parent(child_end: socket.socket, is_over: threading.Event) -> None:
     """Wait until the run's process closes the socket pair or ends, then set ``is_over``."""
     child_end.recv(1)
     is_over.set()

@@ -69,18 +69,21 @@ def find_losses(index: Index, height: int) -> Losses | None:
 
 
 def list_loss_advice(index: Index, curve: Sequence[Row]) -> list[Advice]:
-    """Return what to do if the newest loss is clearly above the lowest one of the drawn ``curve``."""
+    """Return the advice to use the best model if the newest loss is clearly above the lowest one, or else no advice.
+
+    ``curve`` has the rows of the drawn learning curve, among which the lowest loss is sought.
+    """
     losses = {row["height"]: row["loss"] for row in curve if row["loss"] is not None}
     if not losses:
         return []
 
-    first = find_losses(index, min(losses))
-    best = find_losses(index, min(losses, key=losses.__getitem__))
-    last = find_losses(index, index.height)
-    if first is None or best is None or last is None:
+    first_losses = find_losses(index, min(losses))
+    best_losses = find_losses(index, min(losses, key=losses.__getitem__))
+    newest_losses = find_losses(index, index.height)
+    if first_losses is None or best_losses is None or newest_losses is None:
         return []
 
-    rise = describe_rise(first, best, last)
+    rise = describe_rise(first_losses, best_losses, newest_losses)
     if not rise:
         return []
     sentence = "Use the best model and not the newest one, because the validators' loss has risen."
@@ -96,7 +99,10 @@ def count_summable(index: Index, last: int) -> int:
 
 
 def read_statement(genesis: Genesis, index: Index, first: int, last: int) -> Statement:
-    """Return the statement for these heights. Blocks that are invalid or not in the index count as missing."""
+    """Return the statement of each trainer's contribution in the blocks from ``first`` to ``last``.
+
+    Blocks that are invalid or not in the index count as missing.
+    """
     accounts = index.select(
         "SELECT trainer, estimates, used, configured_at FROM accounts"
         " WHERE height BETWEEN ? AND ? ORDER BY height, place",
@@ -110,6 +116,6 @@ def read_statement(genesis: Genesis, index: Index, first: int, last: int) -> Sta
     )
 
     rows = index.select("SELECT height FROM signs WHERE height BETWEEN ? AND ?", first, last)
-    valid = {row["height"] for row in rows}
-    missing = (height for height in range(first, last + 1) if height not in valid)
-    return totals.build_statement(first, last, missing)
+    valid_heights = {row["height"] for row in rows}
+    missing_heights = (height for height in range(first, last + 1) if height not in valid_heights)
+    return totals.build_statement(first, last, missing_heights)

@@ -34,7 +34,7 @@ def find_defect(
     """Return what is wrong with a block, or None (CHAIN-6..CHAIN-8).
 
     Args:
-        client: It always stays at the genesis, so that it can also check the blocks after a defective block.
+        client: A light client that stays at the genesis, so that it can also check the blocks after a defective one.
         block: The block as the source serves it.
         parent: The digest of the header at ``height`` - 1.
         height: The height at which the source serves the block, whatever its header claims.
@@ -105,10 +105,10 @@ class Indexer:
         self._index = index
         self._client = reader.light_client
 
-        self._parent: bytes | None = None
-        self._target: int | None = None
+        self._parent_digest: bytes | None = None
+        self._target_height: int | None = None
         self._trouble: str | None = None
-        self._waiting: list[IndexedBlock] = []
+        self._pending_blocks: list[IndexedBlock] = []
         self._is_index_confirmed = index.height == 0
 
         self.core: CoreState | None = None
@@ -122,7 +122,7 @@ class Indexer:
     @property
     def condition(self) -> FollowerStatus:
         """The current progress."""
-        return FollowerStatus(self._index.height, self._target, self._trouble)
+        return FollowerStatus(self._index.height, self._target_height, self._trouble)
 
     def start(self) -> None:
         """Continue after the last indexed block."""
@@ -139,14 +139,16 @@ class Indexer:
             try:
                 self._follow()
             except FlobcError as error:
-                self._fail(str(error))
+                self._report_trouble(str(error))
             except sqlite3.Error as error:
-                self._fail(f"Cannot write the explorer's index ({error}); check the free disk space.")
+                self._report_trouble(f"Cannot write the explorer's index ({error}); check the free disk space.")
             except Exception as error:  # keep the thread alive: it reports the error
-                self._fail(f"The explorer cannot process the next block ({error!r}); please report this bug.", error)
+                self._report_trouble(
+                    f"The explorer cannot process the next block ({error!r}); please report this bug.", error
+                )
             self._stopping.wait(RETRY_S)
 
-    def _fail(self, trouble: str, defect: Exception | None = None) -> None:
+    def _report_trouble(self, trouble: str, defect: Exception | None = None) -> None:
         if not self._stopping.is_set():
             if trouble != self._trouble:
                 logger.warning("cannot follow the chain: %s", trouble, exc_info=defect)
@@ -155,77 +157,80 @@ class Indexer:
 
     def _follow(self) -> None:
         """Follow the chain until an error occurs. The blocks received before the error are still indexed."""
-        target = self._reader.read_height()
+        source_height = self._reader.read_height()
         if not self._is_index_confirmed:
             self._confirm_index()
-            with closing(self._reader.reopen()) as reader:  # a chain that has ended sends no further state
+            # Names normally arrive with the state of a new block, but a chain that has ended has no new blocks.
+            with closing(self._reader.reopen()) as reader:
                 self._add_names(read_names(reader))
 
-        self._target = target  # from now on, pages may say that the index is up to date
-        if self._index.height >= self._target:
+        self._target_height = source_height  # from now on, pages may say that the index is up to date
+        if self._index.height >= self._target_height:
             self._trouble = None
         self._on_change(self.condition)
 
-        first = max(self._index.height + 1, self._reader.read_first())
-        if first > self._index.height + 1:
-            self._index.clear()  # the source has deleted the next block, and the index has no gaps
-        self._waiting = []
+        first_height = max(self._index.height + 1, self._reader.read_first())
+        if first_height > self._index.height + 1:
+            self._index.clear()  # the source has deleted the next block, and the index must not have gaps
+        self._pending_blocks = []
         # If the parent is unknown, the certificate alone proves the first block.
-        self._parent = self._read_head() if first == self._index.height + 1 else None
+        self._parent_digest = self._read_head_digest() if first_height == self._index.height + 1 else None
 
         try:
-            for height, seen in enumerate(self._reader.follow(first, states=True), first):
+            for height, seen_block in enumerate(self._reader.follow(first_height, states=True), first_height):
                 if self._stopping.is_set():
                     return
-                self._take(height, seen)
+                self._process_block(height, seen_block)
         finally:
             self._flush()
 
     def _confirm_index(self) -> None:
         """Clear the stored index if the source's chain does not contain the newest indexed block."""
         height = self._index.height
-        certified = [] if height < self._reader.read_first() else self._reader.read_headers(height, 1)
-        if not certified or compute_header_digest(certified[0].header) != self._read_head():
+        certified_headers = [] if height < self._reader.read_first() else self._reader.read_headers(height, 1)
+        if not certified_headers or compute_header_digest(certified_headers[0].header) != self._read_head_digest():
             logger.warning("the source has no block %d, or another one; rebuilding the index", height)
             self._index.clear()
         else:
-            with suppress(VerificationError):  # the index has this defect already
-                self._client.require_certified(certified[0].header, certified[0].certificate)  # learns the validators
+            # Checking the header makes the light client learn its validators. A defect is already in the index.
+            with suppress(VerificationError):
+                self._client.require_certified(certified_headers[0].header, certified_headers[0].certificate)
         self._is_index_confirmed = True
 
-    def _read_head(self) -> bytes:
+    def _read_head_digest(self) -> bytes:
         """Return the digest of the newest indexed header, or of the genesis if there is none."""
         row = self._index.select_one("SELECT digest FROM blocks WHERE height = ?", self._index.height)
         return self._client.head_digest if row is None else bytes(row["digest"])
 
-    def _take(self, height: int, seen: SeenBlock) -> None:
-        """Examine a block, and queue it for the index."""
-        if seen.missing is not None:
-            defect: str | None = f"its body is not available: {seen.missing}"
+    def _process_block(self, height: int, seen_block: SeenBlock) -> None:
+        """Check a block and queue it for the index. The queue is written when full, or after the catch-up."""
+        if seen_block.missing is not None:
+            defect: str | None = f"its body is not available: {seen_block.missing}"
         else:
-            parent = self._parent or seen.block.header.parent
-            defect = find_defect(self._client, seen.block, parent, height, with_signatures=False)
-        self._parent = compute_header_digest(seen.block.header)
+            parent = self._parent_digest or seen_block.block.header.parent
+            defect = find_defect(self._client, seen_block.block, parent, height, with_signatures=False)
+        self._parent_digest = compute_header_digest(seen_block.block.header)
         if defect is not None:
             logger.warning("block %d is invalid: %s", height, defect, extra={"height": height})
 
-        core = seen.core if defect is None else None  # do not use the state in an invalid block
+        core = seen_block.core if defect is None else None  # do not use the state in an invalid block
         if core is not None:
             self.core = core
             self._add_names(core.names)
 
-        target = self._target or 0
-        seen_s = time.time() if height > target else None
+        # Only a block beyond the target was made while the explorer followed, so only its arrival time is meaningful.
+        target = self._target_height or 0
+        arrival_s = time.time() if height > target else None
         configuration = self._client.get_configuration(height)
-        self._waiting.append(IndexedBlock(height, seen.block, core, defect, seen_s, configuration))
+        self._pending_blocks.append(IndexedBlock(height, seen_block.block, core, defect, arrival_s, configuration))
 
-        if height >= target or len(self._waiting) >= BATCH:
+        if height >= target or len(self._pending_blocks) >= BATCH:
             self._flush()
         if height % FORGET_EVERY == 0:
             self._index.forget_before(self._reader.read_first())
         if height == target:
-            # Blocks made during catch-up have no known arrival time.
-            self._target = max(height, self._reader.read_height())
+            # Move the target, because the blocks that were made during the catch-up have no known arrival time either.
+            self._target_height = max(height, self._reader.read_height())
 
     def _add_names(self, names: Mapping[bytes, str]) -> None:
         if not names.keys() <= self.names.keys():
@@ -233,9 +238,9 @@ class Indexer:
 
     def _flush(self) -> None:
         """Add the waiting blocks to the index and notify listeners."""
-        if self._waiting and not self._stopping.is_set():
-            self._index.add(self._waiting)
-            self._waiting = []
+        if self._pending_blocks and not self._stopping.is_set():
+            self._index.add(self._pending_blocks)
+            self._pending_blocks = []
             self._trouble = None
             self._on_change(self.condition)
 
@@ -263,7 +268,7 @@ class EventBroadcaster:
         self._on_viewers = on_viewers
         self._changed = asyncio.Event()
         self._streams: set[asyncio.Event] = set()
-        self._newest = b""
+        self._newest_event = b""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._closed = False
 
@@ -295,8 +300,8 @@ class EventBroadcaster:
 
     async def stream(self) -> AsyncIterator[bytes]:
         """Yield the current state and then each change, until the hub closes or the viewer disconnects."""
-        woken = asyncio.Event()
-        self._streams.add(woken)
+        has_news = asyncio.Event()
+        self._streams.add(has_news)
         self._on_viewers(len(self._streams))
 
         try:
@@ -305,19 +310,19 @@ class EventBroadcaster:
             while not self._closed:
                 try:
                     async with asyncio.timeout(BEAT_S):
-                        await woken.wait()
+                        await has_news.wait()
                 except TimeoutError:
                     yield b": still here\n\n"
                     continue
-                woken.clear()
+                has_news.clear()
                 if not self._closed:
-                    yield self._newest
+                    yield self._newest_event
         finally:
-            self._streams.discard(woken)
+            self._streams.discard(has_news)
             self._on_viewers(len(self._streams))
 
     def _publish(self) -> None:
-        self._newest = encode_event(self._render())
+        self._newest_event = encode_event(self._render())
         self._wake()
 
     def _wake(self) -> None:

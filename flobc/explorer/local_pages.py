@@ -68,8 +68,9 @@ def serving_locally(resolve: Resolver, host: str, port: int) -> Iterator[str]:
 
 
 def _build_site(resolve: Resolver, host: str) -> Site:
+    """Return the ASGI application that answers each path with the content of ``resolve``, or with an error page."""
     templates = build_environment()
-    # Rendered markup is a subclass of str, and keeps its lines.
+    # Make control characters visible in plain strings only. Markup, a subclass of str, must keep its line breaks.
     templates.finalize = lambda value: show_text(value) if type(value) is str else value
 
     def answer(request: Request) -> Response:

@@ -21,7 +21,7 @@ MAX_FOUND = 20
 RECENT_UPDATES = 10
 """A standing follows from this many updates: one bad round does not change it, and a good past does not hide it."""
 
-_TOTALS_BETWEEN = (
+_TOTALS_BETWEEN_SQL = (
     "SELECT TOTAL(accepted), TOTAL(rejected), TOTAL(unused), TOTAL(evidence), TOTAL(size_bytes), COUNT(defect)"
     " FROM blocks WHERE height > ? AND height <= ?"
 )
@@ -81,7 +81,7 @@ class Queries:
             cached = _CachedTotals(self._index.generation)
 
         height = self._index.height
-        (added,) = self._index.select(_TOTALS_BETWEEN, cached.height, height)
+        (added,) = self._index.select(_TOTALS_BETWEEN_SQL, cached.height, height)
         totals = Totals._make(old + int(new) for old, new in zip(cached.totals, added, strict=True))
 
         self._cached_totals = _CachedTotals(cached.generation, height, totals)
@@ -115,27 +115,27 @@ class Queries:
 
     def list_updates(self, trainer: bytes, before: int | None = None) -> Page:
         """Return a trainer's updates below the height ``before``; updates of one block stay on one page."""
-        top = self._index.height + 1 if before is None else before
+        end_height = self._index.height + 1 if before is None else before
         rows = self._index.select(
             "SELECT * FROM updates WHERE trainer = ? AND height < ? ORDER BY height DESC, place LIMIT ?",
             trainer,
-            top,
+            end_height,
             PAGE + 1,
         )
 
         older = None
         if len(rows) > PAGE:
-            cut = rows[PAGE]["height"]
+            next_page_height = rows[PAGE]["height"]
             # A block's updates stay together, unless one block alone fills the page.
-            rows = [row for row in rows[:PAGE] if row["height"] > cut] or rows[:PAGE]
+            rows = [row for row in rows[:PAGE] if row["height"] > next_page_height] or rows[:PAGE]
             older = rows[-1]["height"]
-        newer = None if before is None else self._index.height + 1
+        newer = None if before is None else self._index.height + 1  # the link leads back to the first page
         return Page(rows, older, newer)
 
     def list_trainers(self, first: int = 0) -> Page:
-        """Return the trainers, sorted from most to least trust, at the newest height with a known state.
+        """Return a page of trainers, from most to least trust, at the newest height with a known state.
 
-        The numbers of updates and the mean score are over all blocks.
+        The page begins at the position ``first``. The numbers of updates and the mean score are over all blocks.
         """
         rows = self._index.select(
             "SELECT trainer, share, probation, SUM(score) / SUM(number) score,"
@@ -198,13 +198,15 @@ class Queries:
     def read_shares(self, trainers: Sequence[bytes], heights: range) -> dict[bytes, dict[int, float]]:
         """Return each trainer's part of all weight, from 0 to 1, at those of ``heights`` at which it has an update."""
         placeholders = ", ".join("?" * len(heights))
-        weights = f"SELECT height, TOTAL(weight) total FROM updates WHERE height IN ({placeholders})"
-        totals = {row["height"]: row["total"] for row in self._index.select(f"{weights} GROUP BY height", *heights)}
+        weights_sql = f"SELECT height, TOTAL(weight) total FROM updates WHERE height IN ({placeholders})"
+        total_weights = {
+            row["height"]: row["total"] for row in self._index.select(f"{weights_sql} GROUP BY height", *heights)
+        }
 
         shares = {}
         for trainer in trainers:
-            rows = self._index.select(f"{weights} AND trainer = ? GROUP BY height", *heights, trainer)
-            shares[trainer] = {height: weight / (totals.get(height) or 1) for height, weight in rows}
+            rows = self._index.select(f"{weights_sql} AND trainer = ? GROUP BY height", *heights, trainer)
+            shares[trainer] = {height: weight / (total_weights.get(height) or 1) for height, weight in rows}
         return shares
 
     def read_curve(self) -> Sequence[Row]:
@@ -286,16 +288,16 @@ class Queries:
         return [row["trainer"] for row in self._index.select(sql, low, high, low, high, MAX_FOUND)]
 
     def _read_page(self, sql: str, before: int | None, count: int, *values: bytes) -> Page:
-        """Return a page of at most ``count`` rows below the height ``before``.
+        """Return a page of at most ``count`` rows below the height ``before``, or below the chain's end for None.
 
-        ``sql`` must select one row per height.
+        ``sql`` must select one row per height. Its parameters are ``values``, the height to stay below, and ``count``.
         """
-        end = self._index.height + 1
-        top = end if before is None else min(before, end)
-        rows = self._index.select(sql, *values, top, count)
+        chain_end = self._index.height + 1
+        page_end = chain_end if before is None else min(before, chain_end)
+        rows = self._index.select(sql, *values, page_end, count)
 
         older = rows[-1]["height"] if rows and rows[-1]["height"] > 1 else None
-        newer = min(top + count, end) if top < end else None
+        newer = min(page_end + count, chain_end) if page_end < chain_end else None
         return Page(rows, older, newer)
 
     def _select_thinned(self, sql: str, *values: bytes) -> list[Row]:

@@ -51,10 +51,10 @@ def read_height(explorer: Explorer, text: str) -> int:
         raise HTTPException(404, "A block's height is a whole number; to find a block by its digest, use the search.")
 
     height = int(text)
-    newest = explorer.index.height
-    if not 1 <= height <= newest:
-        known = f"the blocks 1 to {newest}" if newest else "no blocks yet"
-        raise HTTPException(404, f"There is no block {height}: the explorer knows {known}.")
+    newest_height = explorer.index.height
+    if not 1 <= height <= newest_height:
+        known_blocks = f"the blocks 1 to {newest_height}" if newest_height else "no blocks yet"
+        raise HTTPException(404, f"There is no block {height}: the explorer knows {known_blocks}.")
     return height
 
 
@@ -90,21 +90,21 @@ def read_query(request: Request) -> str:
     return request.query_params.get("q", "")[:MAX_QUERY].strip().removeprefix("#").strip()
 
 
-def _find_named(explorer: Explorer, name: str) -> list[SearchResult]:
+def _find_nodes_by_name(explorer: Explorer, name: str) -> list[SearchResult]:
     """Return the nodes that have or asked for this name. A study's site is found as its trainer."""
     annotations = explorer.annotations
     validators = set(explorer.reader.light_client.list_validators())
     results = []
-    for key, own in annotations.names.items():
+    for key, node_name in annotations.names.items():
         role = "validator" if key in validators else "trainer"
-        if name in (own, *list_process_names(own)) and (role == "trainer" or annotations.study is None):
-            results.append(SearchResult(role, own, f"/{role}s/{key.hex()}"))
+        if name in (node_name, *list_process_names(node_name)) and (role == "trainer" or annotations.study is None):
+            results.append(SearchResult(role, node_name, f"/{role}s/{key.hex()}"))
     return results
 
 
 def search(explorer: Explorer, text: str) -> list[SearchResult]:
     """Return everything that matches ``text``: a height, a name, or the first digits of a digest, id or key."""
-    results = _find_named(explorer, text.lower())
+    results = _find_nodes_by_name(explorer, text.lower())
     if _HEIGHT.fullmatch(text) and 1 <= int(text) <= explorer.index.height:
         results.append(SearchResult("block", text, f"/blocks/{int(text)}"))
 
@@ -152,22 +152,22 @@ class Pages:
         trainers = explorer.reader.genesis.trainers if core is None else core.trainers
         influence = describe_influence(explorer.configuration.params, trainers)
         readers = describe_readers(explorer.reader.genesis, explorer.reader.light_client.reconfigurations)
-        return self._answer("overview.html", live=explorer.render_live(), influence=influence, readers=readers)
+        return self._render_page("overview.html", live=explorer.render_live(), influence=influence, readers=readers)
 
     async def health(self, _: Request) -> Response:
         """The evidence behind the overview's status line and its notices."""
-        return self._answer("health.html", **self._explorer.describe_health())
+        return self._render_page("health.html", **self._explorer.describe_health())
 
     async def blocks(self, request: Request) -> Response:
         """All blocks, in pages."""
-        return self._answer("blocks.html", page=self._queries.list_blocks(read_start(request, "before")))
+        return self._render_page("blocks.html", page=self._queries.list_blocks(read_start(request, "before")))
 
     async def block(self, request: Request) -> Response:
         """One block with all its content."""
         height = read_height(self._explorer, request.path_params["height"])
         block = await run_in_threadpool(self._require_block, height)
         defect = await run_in_threadpool(self._explorer.find_defect, block, height)
-        return self._answer(
+        return self._render_page(
             "block.html",
             height=height,
             block=block,
@@ -181,7 +181,7 @@ class Pages:
         """The encoded block. Browsers need it to verify the page."""
         height = read_height(self._explorer, request.path_params["height"])
         block = await run_in_threadpool(self._require_block, height)
-        following = self._queries.read_block(height + 1)
+        next_row = self._queries.read_block(height + 1)
         return JSONResponse(
             {
                 "header": encode(block.header).hex(),
@@ -189,7 +189,7 @@ class Pages:
                 "reconfigurations": await run_in_threadpool(self._encode_reconfigurations, block),
                 "decisions": [encode(item).hex() for item in block.body.decisions],
                 "passes": [encode(item).hex() for item in block.body.passes],
-                "next_parent": None if following is None else following["parent"].hex(),
+                "next_parent": None if next_row is None else next_row["parent"].hex(),
             }
         )
 
@@ -216,7 +216,7 @@ class Pages:
         row, block, proof = await self._find_update(request)
         body = block.body
         index = proof.inclusion.index
-        return self._answer(
+        return self._render_page(
             "update.html",
             row=row,
             block=block,
@@ -248,93 +248,97 @@ class Pages:
     async def trainers(self, request: Request) -> Response:
         """All trainers by trust, and their standings."""
         page = self._queries.list_trainers(read_start(request, "first") or 0)
-        return self._answer("trainers.html", page=page, **self._describe_standings(page.rows))
+        return self._render_page("trainers.html", page=page, **self._describe_standings(page.rows))
 
     def _describe_standings(self, rows: Sequence[Row]) -> dict[str, Any]:
+        """Return the template values with the standing of each trainer in ``rows``, and the absent trainers."""
         core = self._explorer.follower.core
         absences = () if core is None else compute_attendance(self._explorer.configuration.params, core).absences
-        small = self._explorer.find_small_shares()
+        small_share_trainers = self._explorer.find_small_shares()
 
         standings = {
             row["trainer"]: describe_standing(
                 self._queries.list_recent_outcomes(row["trainer"]),
                 row["probation"],
-                has_small_share=row["trainer"] in small,
+                has_small_share=row["trainer"] in small_share_trainers,
             )
             for row in rows
         }
-        return {"standings": standings, "absences": {item.trainer: item for item in absences}}
+        return {"standings": standings, "absences": {absence.trainer: absence for absence in absences}}
 
     async def trainer(self, request: Request) -> Response:
         """One trainer: trust and weight over time, and its updates."""
         key = read_digest(request.path_params["key"], "A trainer's key")
-        newest = self._queries.read_trust(key)
-        counts = self._queries.count_outcomes(key)
-        if newest is None and not counts:
+        trust_row = self._queries.read_trust(key)
+        outcome_counts = self._queries.count_outcomes(key)
+        if trust_row is None and not outcome_counts:
             raise HTTPException(404, f"There is no trainer {key.hex()[:12]} in any block; see the list of trainers.")
 
-        trust = [(row["height"], 100 * row["share"]) for row in self._queries.read_trust_curve(key)]
-        curve = self._queries.read_weight_curve(key)
-        weight = [(row["height"], 100 * row["weight"] / WEIGHT_ONE) for row in curve]
-        score = [(row["height"], row["score"] / SCORE_ONE) for row in curve if row["score"] is not None]
-        shares = [Series("share of trust", trust), Series("weight in the model", weight)]
+        trust_points = [(row["height"], 100 * row["share"]) for row in self._queries.read_trust_curve(key)]
+        update_rows = self._queries.read_weight_curve(key)
+        weight_points = [(row["height"], 100 * row["weight"] / WEIGHT_ONE) for row in update_rows]
+        score_points = [(row["height"], row["score"] / SCORE_ONE) for row in update_rows if row["score"] is not None]
+        share_series = [Series("share of trust", trust_points), Series("weight in the model", weight_points)]
 
-        return self._answer(
+        return self._render_page(
             "trainer.html",
             key=key,
-            trust=newest,
-            **self._describe_standings([] if newest is None else [newest]),
-            counts=counts,
+            trust=trust_row,
+            **self._describe_standings([] if trust_row is None else [trust_row]),
+            counts=outcome_counts,
             notices=self._explorer.list_advice([key]),
             page=self._queries.list_updates(key, read_start(request, "before")),
             epsilon=await run_in_threadpool(self._find_epsilon, key),
-            trust_chart=draw_chart("Shares", "per cent", shares, from_zero=True),
-            score_chart=draw_chart("Score", "share of the loss", [Series("the validators' combined score", score)]),
+            trust_chart=draw_chart("Shares", "per cent", share_series, from_zero=True),
+            score_chart=draw_chart(
+                "Score", "share of the loss", [Series("the validators' combined score", score_points)]
+            ),
         )
 
     async def contribution(self, request: Request) -> Response:
         """The contribution statement for a range of blocks; by default, for as many of the newest as a page can sum."""
         obstacle = find_obstacle(self._explorer.configuration.params)
         if obstacle is not None:
-            return self._answer("contribution.html", obstacle=obstacle)
+            return self._render_page("contribution.html", obstacle=obstacle)
 
         texts = [request.query_params.get(name) for name in ("from", "to")]
         first, last = (None if text is None else read_height(self._explorer, text) for text in texts)
         if first is not None and last is not None and first > last:
             raise HTTPException(404, f"There are no blocks from {first} to {last}; swap the two heights.")
-        return await run_in_threadpool(self._answer_contribution, first or 1, last or self._explorer.index.height)
+        return await run_in_threadpool(self._render_contribution, first or 1, last or self._explorer.index.height)
 
-    def _answer_contribution(self, first: int, last: int) -> Response:
+    def _render_contribution(self, first: int, last: int) -> Response:
+        """Render the contribution page for the heights ``first`` to ``last``. Of too many blocks, the newest count."""
         explorer = self._explorer
-        start = max(first, last + 1 - count_summable(explorer.index, last))
-        statement = read_statement(explorer.reader.genesis, explorer.index, start, last)
+        first_summed = max(first, last + 1 - count_summable(explorer.index, last))
+        statement = read_statement(explorer.reader.genesis, explorer.index, first_summed, last)
 
         annotations = explorer.annotations
         bars = [
-            Bar(shorten_name(annotations.get_name(item.trainer)), item.value, item.error or 0.0)
-            for item in choose_extremes(statement.contributions)
+            Bar(shorten_name(annotations.get_name(contribution.trainer)), contribution.value, contribution.error or 0.0)
+            for contribution in choose_extremes(statement.contributions)
         ]
 
-        return self._answer(
+        return self._render_page(
             "contribution.html",
             obstacle=None,
             statement=statement,
-            is_shortened=start > first,
+            is_shortened=first_summed > first,
             meaning=MEANING,
             covered=describe_range(statement),
             titles=TITLES,
-            rows=[(item, list_cells(item, "")) for item in statement.contributions],
+            rows=[(contribution, list_cells(contribution, "")) for contribution in statement.contributions],
             chart=draw_bars("Contribution by trainer", "fall of the validators' loss", bars),
         )
 
     def _find_epsilon(self, key: bytes) -> float | None:
         """Return the epsilon that a trainer had spent after its newest update in a block; None if it is unknown."""
         privacy = self._explorer.reader.genesis.params.privacy
-        newest = self._queries.list_updates(key).rows[:1]
-        if not privacy.noise or not newest:
+        newest_updates = self._queries.list_updates(key).rows[:1]
+        if not privacy.noise or not newest_updates:
             return None
-        headers = self._require_block(newest[0]["height"]).body.headers
-        return get_epsilon(privacy, max((each.updates for each in headers if each.trainer == key), default=0))
+        headers = self._require_block(newest_updates[0]["height"]).body.headers
+        return get_epsilon(privacy, max((header.updates for header in headers if header.trainer == key), default=0))
 
     async def validators(self, _: Request) -> Response:
         """All validators, with their numbers of votes and seals."""
@@ -342,7 +346,7 @@ class Pages:
         core = self._explorer.follower.core
         forgetting = (0, 0) if core is None else count_forgetting(core)
         rows = [(key, self._queries.read_work(key)) for key in keys]
-        return self._answer(
+        return self._render_page(
             "validators.html", rows=rows, forgetting=forgetting, notices=self._explorer.list_advice(keys)
         )
 
@@ -355,7 +359,7 @@ class Pages:
             )
 
         curve = [(row["height"], row["distance"] / SCORE_ONE) for row in self._queries.read_work_curve(key)]
-        return self._answer(
+        return self._render_page(
             "validator.html",
             key=key,
             work=self._queries.read_work(key),
@@ -370,7 +374,7 @@ class Pages:
         results = search(self._explorer, query)
         if len(results) == 1:
             return RedirectResponse(results[0].path, 303)
-        return self._answer("search.html", 200 if results or not query else 404, query=query, found=results)
+        return self._render_page("search.html", 200 if results or not query else 404, query=query, found=results)
 
     async def alive(self, _: Request) -> Response:
         """Liveness probe: the process answers."""
@@ -382,7 +386,7 @@ class Pages:
         is_ready = condition.target is not None and condition.height >= condition.target
         return Response(f"{condition.word}\n", 200 if is_ready else 503, media_type="text/plain")
 
-    def _answer(self, template: str, status: int = 200, **values: Any) -> Response:
+    def _render_page(self, template: str, status: int = 200, **values: Any) -> Response:
         return HTMLResponse(self._explorer.render(template, **values), status)
 
     def _require_block(self, height: int) -> Block:

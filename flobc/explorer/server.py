@@ -113,31 +113,33 @@ class WebServer:
             self._thread.join(2 * STOP_S)
         self._explorer.close()
 
-    async def _renew(self, context: ssl.SSLContext, files: tuple[Path, Path]) -> None:
-        """Load renewed certificate files; new connections then use them."""
-        used: list[bytes] = [path.read_bytes() for path in files]
+    async def _reload_certificates(self, context: ssl.SSLContext, files: tuple[Path, Path]) -> None:
+        """Reload the certificate and its key whenever their files change, until cancelled. New connections use them."""
+        loaded_contents: list[bytes] = [path.read_bytes() for path in files]
         while True:
             await asyncio.sleep(RENEW_S)
             try:
                 contents = [path.read_bytes() for path in files]
-                if contents != used:
+                if contents != loaded_contents:
                     context.load_cert_chain(*files, password="")  # or OpenSSL would prompt for one
-                    used = contents
+                    loaded_contents = contents
             except OSError as error:
                 logger.warning("Cannot load the renewed certificate %s yet: %s", files[0], error)
 
     def _run(self, listener: socket.socket) -> None:
+        """Run the server's event loop on this thread until it stops. With TLS, also watch for renewed certificates."""
+
         async def serve(server: uvicorn.Server) -> None:
             to_thread.current_default_thread_limiter().total_tokens = THREADS
 
             context = server.config.ssl
-            renewing = None
+            reload_task = None
             if self._files is not None and context is not None:
-                renewing = asyncio.create_task(self._renew(context, self._files))
+                reload_task = asyncio.create_task(self._reload_certificates(context, self._files))
 
             await server.serve([listener])
-            if renewing is not None:
-                renewing.cancel()
+            if reload_task is not None:
+                reload_task.cancel()
 
         if self._server is not None:
             asyncio.run(serve(self._server))

@@ -44,7 +44,7 @@ YOUNG_S = 60
 """Age below which a temporary directory is never deleted, because its explorer may not have locked it yet."""
 FORMAT = 12
 """Increase this with every change of the tables or of their content."""
-_MARK = "CREATE TABLE mark (format INTEGER, release TEXT, chain BLOB)"
+_CREATE_MARK_TABLE = "CREATE TABLE mark (format INTEGER, release TEXT, chain BLOB)"
 
 logger = logging.getLogger(__name__)
 
@@ -82,7 +82,7 @@ class IndexFile:
 
     def write_mark(self, connection: sqlite3.Connection) -> None:
         """Write the format, release and chain of the index. Call this in the transaction that creates the tables."""
-        connection.execute(_MARK)
+        connection.execute(_CREATE_MARK_TABLE)
         connection.execute("INSERT INTO mark VALUES (?, ?, ?)", self.mark)
 
     def close(self) -> None:
@@ -114,6 +114,7 @@ def _is_locked(path: Path) -> bool:
 
 
 def _lock(directory: Path) -> IO[str]:
+    """Create a directory and lock it. The lock lasts until the returned file is closed."""
     try:
         directory.mkdir(parents=True, exist_ok=True)
         file = (directory / LOCK).open("a")
@@ -133,7 +134,7 @@ def _lock(directory: Path) -> IO[str]:
 
 
 def find_index_problem(path: Path, mark: tuple[int, str, bytes]) -> str | None:
-    """Return the reason why an index cannot be used, or None.
+    """Return the reason why a stored index cannot be used, or None. ``mark`` is the expected format, release and chain.
 
     An index with an invalid block cannot be used, because the ledger may have replaced this block by a valid one.
     """
@@ -144,15 +145,15 @@ def find_index_problem(path: Path, mark: tuple[int, str, bytes]) -> str | None:
                 return "it belongs to another chain or release"
             if connection.execute("PRAGMA quick_check(1)").fetchone() != ("ok",):
                 return "it is damaged"
-            number, span, defects = connection.execute(
+            num_blocks, height_span, num_invalid = connection.execute(
                 "SELECT COUNT(*), MAX(height) - MIN(height) + 1, COUNT(defect) FROM blocks"
             ).fetchone()
     except sqlite3.Error as error:
         return f"it cannot be read ({error})"
 
-    if number != (span or 0):
+    if num_blocks != (height_span or 0):
         return "it lacks blocks"
-    return "it has an invalid block" if defects else None
+    return "it has an invalid block" if num_invalid else None
 
 
 _SCHEMA = """
@@ -243,7 +244,7 @@ class Index:
     """
 
     def __init__(self, genesis: Genesis, directory: Path | None = None) -> None:
-        self._first = get_first_configuration(genesis)
+        self._first_configuration = get_first_configuration(genesis)
         self._has_scores = has_scores(genesis)
         self._file = IndexFile(directory, get_chain_id(genesis))
         self._path = self._file.path
@@ -328,6 +329,7 @@ class Index:
         return connection
 
     def _add_block(self, entry: IndexedBlock) -> None:
+        """Insert a block's row into the table ``blocks``."""
         block = entry.block
         header = block.header
         elapsed_ms = [vote.elapsed_ms for votes in block.body.votes for vote in votes.votes]
@@ -346,7 +348,7 @@ class Index:
             "unused": len(block.body.decisions) - len(block.accepted) - len(block.rejected),
             "seals": len(block.certificate),
             "evidence": len(block.body.evidence),
-            "size_bytes": _fit(sum(update.size_bytes for update in block.body.headers)),
+            "size_bytes": _clamp_to_int64(sum(update.size_bytes for update in block.body.headers)),
             "vote_ms": compute_lower_median(elapsed_ms) if elapsed_ms else None,
             "seen_s": entry.seen_s,
             "defect": entry.defect,
@@ -355,6 +357,7 @@ class Index:
         self._insert("blocks", [row])
 
     def _add_updates(self, entry: IndexedBlock) -> None:
+        """Insert a row for each update that a block has decided, and add them to their trainers' totals."""
         body = entry.block.body
         has_headers = len(body.headers) == len(body.decisions)
 
@@ -364,20 +367,21 @@ class Index:
                 "place": place,
                 "id": decision.update,
                 "trainer": decision.trainer,
-                "base": _fit(decision.base_height),
+                "base": _clamp_to_int64(decision.base_height),
                 "k": decision.k,
                 "outcome": describe_outcome(decision),
                 "score": self._score_or_none(decision.score),
                 "staleness": decision.staleness,
                 "weight": decision.share,
-                "size_bytes": _fit(body.headers[place].size_bytes) if has_headers else 0,
-                "examples": _fit(body.headers[place].num_examples) if has_headers else 0,
+                "size_bytes": _clamp_to_int64(body.headers[place].size_bytes) if has_headers else 0,
+                "examples": _clamp_to_int64(body.headers[place].num_examples) if has_headers else 0,
                 "explanation": explain_outcome(decision),
             }
             for place, decision in enumerate(body.decisions)
         ]
 
         self._insert("updates", rows)
+        # Add this block to each trainer's sums over the whole chain.
         self._writer.executemany(
             "INSERT INTO outcomes VALUES (:trainer, :outcome, 1, :score) ON CONFLICT DO UPDATE SET"
             " number = number + 1, score = score + excluded.score",
@@ -389,11 +393,12 @@ class Index:
         return value if self._has_scores else None
 
     def _add_trust(self, entry: IndexedBlock) -> None:
+        """Insert each trainer's share of the trust after a block, if the state after that block is known."""
         if entry.core is None:
             return
 
         trust = entry.core.trust
-        configuration = entry.block.header.next_configuration or entry.configuration or self._first
+        configuration = entry.block.header.next_configuration or entry.configuration or self._first_configuration
         rows = [
             {"trainer": trainer, "height": entry.height, "share": share, "probation": trust.entries[trainer].probation}
             for trainer, share in compute_trust_shares(configuration.params.trust, trust).items()
@@ -401,28 +406,32 @@ class Index:
         self._insert("trust", rows)
 
     def _add_work(self, entry: IndexedBlock) -> None:
+        """Insert each validator's work for a block: its votes, their distance from the decided scores, and its seal."""
         block = entry.block
-        sealed = {seal.validator for seal in block.certificate}
+        sealers = {seal.validator for seal in block.certificate}
 
-        votes: dict[bytes, list[_CountedVote]] = {validator: [] for validator in block.header.validators}
-        for decision, counted in zip(block.body.decisions, block.body.votes, strict=False):
-            for vote in counted.votes:
+        votes_by_validator: dict[bytes, list[_CountedVote]] = {validator: [] for validator in block.header.validators}
+        for decision, update_votes in zip(block.body.decisions, block.body.votes, strict=False):
+            for vote in update_votes.votes:
                 distance = abs(vote.score - decision.score)
-                votes.setdefault(vote.validator, []).append(_CountedVote(distance, vote.elapsed_ms))
+                votes_by_validator.setdefault(vote.validator, []).append(_CountedVote(distance, vote.elapsed_ms))
 
         rows: list[dict[str, Any]] = [
             {
                 "validator": validator,
                 "height": entry.height,
-                "votes": len(own),
-                "distance": self._score_or_none(sum(vote.distance for vote in own) // len(own)) if own else None,
-                "elapsed_ms": compute_lower_median([vote.elapsed_ms for vote in own]) if own else None,
-                "sealed": validator in sealed,
+                "votes": len(own_votes),
+                "distance": self._score_or_none(sum(vote.distance for vote in own_votes) // len(own_votes))
+                if own_votes
+                else None,
+                "elapsed_ms": compute_lower_median([vote.elapsed_ms for vote in own_votes]) if own_votes else None,
+                "sealed": validator in sealers,
             }
-            for validator, own in votes.items()
+            for validator, own_votes in votes_by_validator.items()
         ]
         self._insert("work", rows)
 
+        # Add this block to each validator's sums over the whole chain.
         self._writer.executemany(
             "INSERT INTO works VALUES (:validator, 1, :votes, :sealed, :votes > 0, :distance, IFNULL(:elapsed_ms, 0))"
             " ON CONFLICT DO UPDATE SET blocks = blocks + 1,"
@@ -438,12 +447,12 @@ class Index:
         if entry.defect is not None or not len(body.decisions) == len(body.headers) == len(body.votes):
             return
 
-        params = (entry.configuration or self._first).params
+        params = (entry.configuration or self._first_configuration).params
         symptoms = encode_symptoms(read_symptoms(params, block))
         measurements = json.dumps(vars(read_block_measurements(block)))
         self._insert("signs", [{"height": entry.height, "found": symptoms, "figures": measurements}])
 
-        if params.scoring.mode == "joint":
+        if params.scoring.mode == "joint":  # contributions are estimated only under joint scoring
             rows = [
                 {
                     "height": entry.height,
@@ -465,7 +474,7 @@ class Index:
             self._writer.executemany(f"INSERT INTO {table} ({columns}) VALUES ({placeholders})", rows)
 
 
-def _fit(value: int) -> int:
+def _clamp_to_int64(value: int) -> int:
     """Return ``value``, limited to SQLite's signed 64-bit integers.
 
     A trainer can write larger numbers into an update.

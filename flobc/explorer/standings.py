@@ -10,7 +10,7 @@ from flobc.chain.annotations import SiteNodes
 from flobc.protocol.consensus.state import CoreState
 from flobc.text.formatting import show_count
 
-_ABSENCES = {
+_ABSENCE_SENTENCES = {
     "stopped": "It was stopped.",
     "failed": "It reported an error.",
     "budget_spent": "Its privacy budget is spent.",
@@ -33,9 +33,9 @@ def describe_standing(outcomes: Sequence[str], probation: int, *, has_small_shar
     remark = f"; on probation for {show_count(probation, 'more update')}" if probation else ""
     if not outcomes:
         return f"no update yet{remark}"
-    used = outcomes.count("accepted")
-    _, words = _rate(used, len(outcomes), has_small_share)
-    return f"{words}: {used} of {show_count(len(outcomes), 'recent update')} used{remark}"
+    num_used = outcomes.count("accepted")
+    _, words = _rate_contribution(num_used, len(outcomes), has_small_share)
+    return f"{words}: {num_used} of {show_count(len(outcomes), 'recent update')} used{remark}"
 
 
 def describe_member(
@@ -59,38 +59,41 @@ def describe_member(
         missed: The number of rounds that it has missed, and the number of all rounds.
         departure: A clause which says that the site withdrew or failed, and why.
     """
-    count, rounds = missed
-    gaps = f" It missed {count} of {show_count(rounds, 'round')}." if count else ""
+    num_missed, num_rounds = missed
+    missed_sentence = f" It missed {num_missed} of {show_count(num_rounds, 'round')}." if num_missed else ""
 
     if departure:
-        return MemberStanding("bad", "Left the study", f"It {departure.removesuffix('.')}.{gaps}")
+        return MemberStanding("bad", "Left the study", f"It {departure.removesuffix('.')}.{missed_sentence}")
     if core is not None and member.trainer not in core.trainers:
         return MemberStanding("bad", "Removed", "The validators have removed it from the training.")
     if absence is not None:
-        since = (
+        last_update_clause = (
             "It has sent no update"
             if absence.last_height is None
             else f"Its last update was in round {absence.last_height}"
         )
-        return MemberStanding("bad", "Absent", f"{since}. {_ABSENCES[absence.cause]}{gaps}")
+        return MemberStanding(
+            "bad", "Absent", f"{last_update_clause}. {_ABSENCE_SENTENCES[absence.cause]}{missed_sentence}"
+        )
     if not outcomes:
         return MemberStanding("soft", "No update yet", "No round has had an update from it.")
 
-    used = outcomes.count("accepted")
-    weight = ", with a small weight" if has_small_share else ""
-    reason = f"{used} of its last {show_count(len(outcomes), 'update')} went into the model{weight}.{gaps}"
-    if 2 * count > rounds:
+    num_used = outcomes.count("accepted")
+    weight_clause = ", with a small weight" if has_small_share else ""
+    recent_updates = show_count(len(outcomes), "update")
+    reason = f"{num_used} of its last {recent_updates} went into the model{weight_clause}.{missed_sentence}"
+    if 2 * num_missed > num_rounds:
         return MemberStanding("bad", "Mostly absent", reason)
 
-    tone, words = _rate(used, len(outcomes), has_small_share)
+    tone, words = _rate_contribution(num_used, len(outcomes), has_small_share)
     return MemberStanding(tone, words.capitalize(), reason)
 
 
-def _rate(used: int, updates: int, has_small_share: bool) -> tuple[str, str]:
+def _rate_contribution(num_used: int, num_updates: int, has_small_share: bool) -> tuple[str, str]:
     """Return the tone and the words of a standing."""
-    if not used:
+    if not num_used:
         return "bad", "not contributing"
-    if 2 * used < updates:
+    if 2 * num_used < num_updates:
         return "bad", "rarely contributing"
     if has_small_share:
         return "bad", "contributing little"

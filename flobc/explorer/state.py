@@ -96,31 +96,32 @@ class Verification:
         self._stopping.set()
 
     def _run(self) -> None:
+        """Verify the chain's headers with a new light client, and store the result in ``progress``."""
         start_s = time.monotonic()
         client = LightClient(self._reader.genesis)
         try:
             self.progress = replace(self.progress, total=self._reader.read_height())
-            self._accept_all(client, start_s)
-            end = replace(self.progress, state="holds", total=self.progress.done)
+            self._verify_headers(client, start_s)
+            final_progress = replace(self.progress, state="holds", total=self.progress.done)
         except VerificationError as error:
-            end = replace(self.progress, state="broken", message=str(error))
+            final_progress = replace(self.progress, state="broken", message=str(error))
         except FlobcError as error:
-            end = replace(self.progress, state="unreachable", message=str(error))
+            final_progress = replace(self.progress, state="unreachable", message=str(error))
 
         self._ended_s = time.monotonic()
-        self._meter.add("flobc_web_verifications_total", result=end.state)
-        self.progress = replace(end, seconds=time.monotonic() - start_s, head=client.head_digest.hex())
+        self._meter.add("flobc_web_verifications_total", result=final_progress.state)
+        self.progress = replace(final_progress, seconds=time.monotonic() - start_s, head=client.head_digest.hex())
 
-    def _accept_all(self, client: LightClient, start_s: float) -> None:
+    def _verify_headers(self, client: LightClient, start_s: float) -> None:
         """Verify all headers in batches, and report the progress after each."""
         while not self._stopping.is_set():
-            page = self._reader.read_headers(client.head.height + 1, PAGE)
-            if not page:
+            batch = self._reader.read_headers(client.head.height + 1, PAGE)
+            if not batch:
                 if client.head.height < self.progress.total:
                     raise VerificationError(client.head.height + 1, "CHAIN-8", "the source no longer has this block")
                 return
 
-            for block in page:
+            for block in batch:
                 client.accept(block.header, block.certificate)
 
             height = client.head.height
@@ -215,8 +216,8 @@ class Explorer:
 
         self._get_block = functools.lru_cache(KEPT_BLOCKS)(self._fetch_block)
         self._live_html = Markup()
-        self._live_inputs: object = None
-        self._delivered = ""
+        self._live_cache_key: object = None
+        self._delivered_sentence = ""
 
     @property
     def annotations(self) -> Annotations:
@@ -250,10 +251,10 @@ class Explorer:
     def render_live(self) -> Markup:
         """Return the part of the overview that changes with the chain. It is rendered only once per change."""
         inputs = (self.index.version, self.follower.condition)
-        if inputs != self._live_inputs:
+        if inputs != self._live_cache_key:
             template = "live.html" if self.annotations.study is None else "study.html"
             self._live_html = Markup(self.render(template, **self._describe_overview()))
-            self._live_inputs = inputs
+            self._live_cache_key = inputs
         return self._live_html
 
     def render_event(self) -> object:
@@ -269,6 +270,7 @@ class Explorer:
             DataError: If the source's data is damaged.
         """
         try:
+            # The current period is part of the cache's key, so that entries expire when the next period begins.
             return self._get_block(height, time.monotonic() // KEPT_S)
         except LookupError:
             return None
@@ -282,18 +284,18 @@ class Explorer:
 
     def find_defect(self, block: Block, height: int) -> str | None:
         """Return what is wrong with ``block``, or None. This includes defects found when the block was indexed."""
-        before = self.queries.read_block(height - 1) if height > 1 else None
-        if before is not None:
-            parent = before["digest"]
+        parent_row = self.queries.read_block(height - 1) if height > 1 else None
+        if parent_row is not None:
+            parent_digest = parent_row["digest"]
         elif height == 1:
-            parent = self._client.head_digest
+            parent_digest = self._client.head_digest  # this client stays at the genesis
         else:  # without its parent, the certificate alone proves a block
-            parent = block.header.parent
+            parent_digest = block.header.parent
 
-        defect = find_defect(self._client, block, parent, height)
+        defect = find_defect(self._client, block, parent_digest, height)
         if defect is None:
-            indexed = self.queries.read_block(height)
-            defect = None if indexed is None else indexed["defect"]
+            indexed_row = self.queries.read_block(height)
+            defect = None if indexed_row is None else indexed_row["defect"]
         return defect
 
     def read_learning_curves(self) -> dict[str, list[Point]]:
@@ -310,24 +312,26 @@ class Explorer:
     def draw_learning_curves(self, height: int = HEIGHT) -> list[Markup]:
         """Return the charts of the chain's metric, of the task's other metrics and of the loss, in this order."""
         curves = self.read_learning_curves()
-        tests = {}
+        test_series = {}
         for name, points in list_curves(self.reader.read_tests()).items():
             step = max(1, len(points) // MAX_DRAWN)
-            tests[name] = Series("test set", points[::-step][::-1])  # thinned from the end, to keep the newest point
+            test_series[name] = Series(
+                "test set", points[::-step][::-1]
+            )  # thinned from the end, to keep the newest point
 
         def draw(curve: str, name: str) -> Markup:
-            series = [Series("validators' median", curves[curve]), tests.pop(name, Series("test set", ()))]
+            series = [Series("validators' median", curves[curve]), test_series.pop(name, Series("test set", ()))]
             return draw_chart(*self.curves[curve], series, height=height)
 
-        metric = [draw("metric", self.reader.genesis.metric_name)] if curves["metric"] else []
-        loss = draw("loss", "loss")
+        metric_charts = [draw("metric", self.reader.genesis.metric_name)] if curves["metric"] else []
+        loss_chart = draw("loss", "loss")
         # ``draw`` has removed the test curves that it shows.
-        others = [
+        other_charts = [
             draw_chart(f"{name} on the test set", name, [series], height=height)
-            for name, series in tests.items()
+            for name, series in test_series.items()
             if series.points
         ]
-        return [*metric, *others, loss]
+        return [*metric_charts, *other_charts, loss_chart]
 
     def _read_notices(self) -> list[Notice]:
         notices = read_notices(self.index, self._sites.read_table(self.configuration.params))
@@ -338,15 +342,17 @@ class Explorer:
 
     def list_advice(self, parties: Collection[bytes]) -> list[Advice]:
         """Return what to do about the notices that concern one of ``parties``."""
-        wanted = [item for item in self._read_notices() if any(key in parties for key in item.parties)]
-        return list_advice(wanted, self.annotations)
+        notices = [notice for notice in self._read_notices() if any(key in parties for key in notice.parties)]
+        return list_advice(notices, self.annotations)
 
     def find_small_shares(self) -> set[bytes]:
         """Return the trainers whose updates are used, but keep getting far less weight than their examples would."""
-        wanted = (
-            item for item in self._read_notices() if item.kind == "small_share" or item.cause == "misfit_and_lost_share"
+        notices = (
+            notice
+            for notice in self._read_notices()
+            if notice.kind == "small_share" or notice.cause == "misfit_and_lost_share"
         )
-        return {key for item in wanted for key in item.parties}
+        return {key for notice in notices for key in notice.parties}
 
     def describe_sites(self, tests: SiteTests | None = None) -> dict[str, Any]:
         """Return the values for the table of sites, with a run's test results."""
@@ -378,6 +384,7 @@ class Explorer:
         return describe_convergence(self.index.height, commands, self.annotations).split("`")
 
     def _describe_overview(self) -> dict[str, Any]:
+        """Return the template values for the part of the overview page that changes with the chain."""
         health = self.describe_health()
         core = self.follower.core
         trainers = self.reader.genesis.trainers if core is None else core.trainers
@@ -396,35 +403,43 @@ class Explorer:
         }
 
     def _describe_delivered(self) -> str:
-        if self.annotations.study is not None and self.index.height == self.annotations.rounds and not self._delivered:
+        if (
+            self.annotations.study is not None
+            and self.index.height == self.annotations.rounds
+            and not self._delivered_sentence
+        ):
             # The page already says if the source is unreachable or invalid.
             with suppress(FlobcError), closing(self.reader.reopen()) as reader:
-                self._delivered = describe_delivered(reader)
-        return self._delivered
+                self._delivered_sentence = describe_delivered(reader)
+        return self._delivered_sentence
 
-    def _describe_shares(self, trainers: Collection[bytes], noticed: Collection[bytes]) -> dict[str, Any]:
-        """Return the shares of as many trainers as fit. Those with a notice get up to half of the rows first."""
-        ordered = self.annotations.sort_by_name(trainers)
-        first = [key for key in ordered if key in noticed][: SHARE_ROWS // 2]
-        shown = list(dict.fromkeys([*first, *ordered]))[:SHARE_ROWS]
+    def _describe_shares(self, trainers: Collection[bytes], noticed_trainers: Collection[bytes]) -> dict[str, Any]:
+        """Return the template values for the grid of each trainer's share of the weight in each round.
 
-        top = self.index.height
-        step = max(1, math.ceil(top / SHARE_COLUMNS))
-        heights = range(top, 0, -step)[::-1]
+        The grid has at most ``SHARE_ROWS`` trainers. Up to half of its rows go first to trainers with a notice.
+        """
+        sorted_trainers = self.annotations.sort_by_name(trainers)
+        priority_trainers = [key for key in sorted_trainers if key in noticed_trainers][: SHARE_ROWS // 2]
+        shown_trainers = list(dict.fromkeys([*priority_trainers, *sorted_trainers]))[:SHARE_ROWS]
 
-        shares = self.queries.read_shares([key for key in ordered if key in shown], heights)
+        newest_height = self.index.height
+        step = max(1, math.ceil(newest_height / SHARE_COLUMNS))
+        heights = range(newest_height, 0, -step)[::-1]
+
+        shares = self.queries.read_shares([key for key in sorted_trainers if key in shown_trainers], heights)
         largest = max((share for row in shares.values() for share in row.values()), default=0)
         return {"shares": shares, "heights": heights, "largest_share": largest}
 
     def _list_members(self) -> list[tuple[SiteNodes, MemberStanding]]:
+        """Return each site of the chain's study with its standing. A chain without a study has none."""
         study = self.annotations.study
         if study is None:
             return []
 
         core = self.follower.core
         attendance = () if core is None else compute_attendance(self.configuration.params, core).absences
-        absences = {item.trainer: item for item in attendance}
-        small = self.find_small_shares()
+        absences = {absence.trainer: absence for absence in attendance}
+        small_share_trainers = self.find_small_shares()
 
         standings = []
         for member in study.members:
@@ -433,7 +448,7 @@ class Explorer:
                 core,
                 absence=absences.get(member.trainer),
                 outcomes=self.queries.list_recent_outcomes(member.trainer),
-                has_small_share=member.trainer in small,
+                has_small_share=member.trainer in small_share_trainers,
                 missed=self.queries.count_missed(member.trainer),
                 departure=study.departures.get(member.name, ""),
             )
@@ -444,6 +459,7 @@ class Explorer:
         """Return the metric of the newest measured model. Validators measure a model only in the round after it."""
         tests = list_curves(self.reader.read_tests())
         chain_title, chain_metric = self.curves["metric"]
+        # Prefer the first metric with results on the test set. Without any, use the chain's own metric.
         name = next((name for name, points in tests.items() if points and name != "loss"), chain_metric)
         title = chain_title if name == chain_metric else name
 

@@ -52,31 +52,31 @@ def draw_chart(
         from_zero: Whether the axis of values includes 0.
         height: The chart's own height, in the units of ``WIDTH``.
     """
-    drawn = [line for line in series if line.points]
-    if not drawn:
+    nonempty_series = [line for line in series if line.points]
+    if not nonempty_series:
         return Markup('<p class="empty">There is nothing to draw yet.</p>')
 
-    xs = [x for line in drawn for x, _ in line.points]
-    first, last = _widen(min(xs), max(xs))
-    x_ticks = [x for x in list_ticks(first, last) if first <= x <= last and x == int(x)]
+    xs = [x for line in nonempty_series for x, _ in line.points]
+    x_min, x_max = _widen_range(min(xs), max(xs))
+    x_ticks = [x for x in list_ticks(x_min, x_max) if x_min <= x <= x_max and x == int(x)]
 
-    ys = [y for line in drawn for _, y in line.points]
+    ys = [y for line in nonempty_series for _, y in line.points]
     if from_zero:
         ys.append(0.0)
-    y_ticks = list_ticks(*_widen(min(ys), max(ys)))
-    low = y_ticks[0]
-    high = y_ticks[-1]
+    y_ticks = list_ticks(*_widen_range(min(ys), max(ys)))
+    y_min = y_ticks[0]
+    y_max = y_ticks[-1]
 
     svg = _CHART.render(
         title=title,
         unit=unit,
         HEIGHT=height,
-        series=drawn,
-        words=describe_chart(title, unit, drawn),
+        series=nonempty_series,
+        words=describe_chart(title, unit, nonempty_series),
         x_ticks=x_ticks,
         y_ticks=y_ticks,
-        across=lambda x: round(LEFT + (x - first) / (last - first) * (WIDTH - RIGHT - LEFT), 1),
-        up=lambda y: round(height - BOTTOM - (y - low) / (high - low) * (height - BOTTOM - TOP), 1),
+        across=lambda x: round(LEFT + (x - x_min) / (x_max - x_min) * (WIDTH - RIGHT - LEFT), 1),
+        up=lambda y: round(height - BOTTOM - (y - y_min) / (y_max - y_min) * (height - BOTTOM - TOP), 1),
     )
     return Markup(svg)
 
@@ -95,21 +95,21 @@ def draw_bars(title: str, unit: str, bars: Sequence[Bar]) -> Markup:
     if not bars:
         return Markup('<p class="empty">There is nothing to draw yet.</p>')
 
-    ends = [0.0, *(bar.value + side * bar.error for bar in bars for side in (-1, 1))]
-    ticks = list_ticks(*_widen(min(ends), max(ends)))
-    width = WIDTH - 2 * RIGHT - _NAMES_WIDTH
-    values = "; ".join(f"{bar.name} {bar.value:.4g}" for bar in bars)
+    error_bar_ends = [0.0, *(bar.value + side * bar.error for bar in bars for side in (-1, 1))]
+    ticks = list_ticks(*_widen_range(min(error_bar_ends), max(error_bar_ends)))
+    plot_width = WIDTH - 2 * RIGHT - _NAMES_WIDTH
+    values_text = "; ".join(f"{bar.name} {bar.value:.4g}" for bar in bars)
 
     svg = _BARS.render(
         title=title,
         unit=unit,
         bars=bars,
         ticks=ticks,
-        words=f"{title} in {unit}: {values}.",
+        words=f"{title} in {unit}: {values_text}.",
         left=_NAMES_WIDTH,
         row=_BAR_HEIGHT,
         bottom=TOP + _BAR_HEIGHT * len(bars),
-        across=lambda x: round(_NAMES_WIDTH + (x - ticks[0]) / (ticks[-1] - ticks[0]) * width, 1),
+        across=lambda x: round(_NAMES_WIDTH + (x - ticks[0]) / (ticks[-1] - ticks[0]) * plot_width, 1),
     )
     return Markup(svg)
 
@@ -128,7 +128,7 @@ def describe_chart(title: str, unit: str, series: Sequence[Series]) -> str:
     return f"{title} in {unit}: {'; '.join(clauses)}."
 
 
-def _widen(low: float, high: float) -> tuple[float, float]:
+def _widen_range(low: float, high: float) -> tuple[float, float]:
     """Widen a range that is empty or tiny, because such a range cannot be drawn as an axis."""
     size = max(abs(low), abs(high))
     if high - low > max(size * MIN_SPAN, 1e-6):

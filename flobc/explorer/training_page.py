@@ -52,7 +52,7 @@ class TrainingPages:
 
     def __init__(self, explorer: Explorer) -> None:
         self._explorer = explorer
-        self._one_model = threading.Lock()
+        self._download_lock = threading.Lock()
         self._comparisons = asyncio.Semaphore(MAX_COMPARISONS)
 
     async def page(self, _: Request) -> Response:
@@ -84,13 +84,13 @@ class TrainingPages:
 
         async with self._comparisons:
             metric_name = self._explorer.reader.genesis.metric_name
-            other = await run_in_threadpool(read_curves, await _receive_file(request), metric_name)
+            other_curves = await run_in_threadpool(read_curves, await _receive_file(request), metric_name)
 
         charts = []
         for name, points in self._explorer.read_learning_curves().items():
             title, unit = self._explorer.curves[name]
-            both = [Series("this chain", points), Series("the other chain", other[name])]
-            charts.append(draw_chart(f"{title}, this chain and the other", unit, both))
+            both_series = [Series("this chain", points), Series("the other chain", other_curves[name])]
+            charts.append(draw_chart(f"{title}, this chain and the other", unit, both_series))
         return HTMLResponse(self._explorer.render("compared.html", charts=charts))
 
     async def blocks_csv(self, _: Request) -> Response:
@@ -117,7 +117,7 @@ class TrainingPages:
 
     def _read_model(self, height: int, kind: str) -> bytes:
         """Return a model as a file of this kind. Only one model is read at a time, because models are large."""
-        if not self._one_model.acquire(blocking=False):
+        if not self._download_lock.acquire(blocking=False):
             raise HTTPException(503, "Another download of a model is in progress; try again in a few seconds.")
 
         try:
@@ -133,7 +133,7 @@ class TrainingPages:
                     raise HTTPException(404, str(error)) from error
                 return out.with_suffix(f".{kind}").read_bytes()
         finally:
-            self._one_model.release()
+            self._download_lock.release()
 
 
 def describe_block_row(row: Row) -> tuple[object, ...]:
@@ -143,7 +143,7 @@ def describe_block_row(row: Row) -> tuple[object, ...]:
     """
     return (
         row["height"], row["digest"].hex(), row["parent"].hex(), row["model"].hex(), row["closing"],
-        _unscale(row["loss"]), _unscale(row["metric"]), row["accepted"], row["rejected"], row["unused"],
+        _from_millionths(row["loss"]), _from_millionths(row["metric"]), row["accepted"], row["rejected"], row["unused"],
         row["seals"], row["size_bytes"], row["vote_ms"], row["defect"],
     )  # fmt: skip
 
@@ -152,7 +152,8 @@ def describe_update_row(row: Row) -> tuple[object, ...]:
     """Return an update's values, in the order of ``UPDATE_COLUMNS``."""
     return (
         row["height"], row["id"].hex(), row["trainer"].hex(), row["base"], row["k"], row["outcome"],
-        _unscale(row["score"]), row["staleness"], row["weight"] / WEIGHT_ONE, row["size_bytes"], row["examples"],
+        _from_millionths(row["score"]), row["staleness"], row["weight"] / WEIGHT_ONE, row["size_bytes"],
+        row["examples"],
     )  # fmt: skip
 
 
@@ -165,14 +166,15 @@ def read_curves(data: bytes, metric_name: str) -> dict[str, list[Point]]:
     try:
         rows = _read_rows(data.decode())
         header = next(rows)
-        height = header.index("height")
-        places = {"metric": header.index(metric_name), "loss": header.index("loss")}
+        height_column = header.index("height")
+        curve_columns = {"metric": header.index(metric_name), "loss": header.index("loss")}
 
-        points: dict[str, list[Point]] = {name: [] for name in places}
+        points: dict[str, list[Point]] = {name: [] for name in curve_columns}
         for row in rows:
-            for name, index in places.items():
+            for name, index in curve_columns.items():
                 if row and row[index]:
-                    points[name].append((int(row[height]) - 1, float(row[index])))
+                    # A block's loss and metric are those of the previous block's model.
+                    points[name].append((int(row[height_column]) - 1, float(row[index])))
         return {name: _thin_out(sorted(curve)) for name, curve in points.items()}
     except (UnicodeDecodeError, csv.Error, StopIteration, IndexError, ValueError, OverflowError) as error:
         raise HTTPException(
@@ -184,7 +186,7 @@ def read_curves(data: bytes, metric_name: str) -> dict[str, list[Point]]:
 
 def _read_rows(text: str) -> Iterator[list[str]]:
     """Yield a file's rows. Raise ValueError for a row or file above the limits."""
-    commas = 0
+    commas = 0  # in the current row, which may span several lines
 
     def read_lines() -> Iterator[str]:
         nonlocal commas
@@ -225,22 +227,24 @@ async def _receive_file(request: Request) -> bytes:
     return b"".join(parts)
 
 
-def _unscale(value: int | None) -> float | None:
+def _from_millionths(value: int | None) -> float | None:
     return None if value is None else value / SCORE_ONE
 
 
-def _send_csv(name: str, columns: Sequence[str], rows: Iterator[tuple[object, ...]]) -> Response:
+def _send_csv(file_name: str, columns: Sequence[str], rows: Iterator[tuple[object, ...]]) -> Response:
+    """Return a response that streams the rows as a CSV file to download."""
+
     def write() -> Iterator[str]:
-        out = io.StringIO()
-        writer = csv.writer(out)
+        buffer = io.StringIO()
+        writer = csv.writer(buffer)
         writer.writerow(columns)
         for number, row in enumerate(rows):
             writer.writerow(row)
-            if number % 200 == 199:
-                yield out.getvalue()
-                out.seek(0)
-                out.truncate()
-        yield out.getvalue()
+            if number % 200 == 199:  # send 200 rows at a time
+                yield buffer.getvalue()
+                buffer.seek(0)
+                buffer.truncate()
+        yield buffer.getvalue()
 
-    headers = {"content-disposition": f'attachment; filename="{name}"'}
+    headers = {"content-disposition": f'attachment; filename="{file_name}"'}
     return StreamingResponse(write(), headers=headers, media_type="text/csv")
