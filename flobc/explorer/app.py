@@ -28,9 +28,9 @@ from flobc.explorer.svg_charts import HERE
 from flobc.explorer.training_page import TrainingPages
 from flobc.ports.telemetry import Meter
 
-HEAD_S = 10.0
+HEADERS_TIMEOUT_S = 10.0
 """Time limit for receiving a request's headers, and for the first byte on a new connection."""
-BODY_S = 90.0
+BODY_TIMEOUT_S = 90.0
 """Time limit for a request's body. It is long, because a viewer may upload a file over a slow connection."""
 MAX_CONNECTIONS = 2_000
 MAX_STREAMS = 1_000
@@ -85,7 +85,7 @@ class TimeoutH11Protocol(H11Protocol):
 
         self._clear_deadline()
         # In the state IDLE, the server waits for a request's headers. In SEND_BODY, it waits for the body.
-        limit_s = {h11.IDLE: HEAD_S, h11.SEND_BODY: BODY_S}.get(client_state)
+        limit_s = {h11.IDLE: HEADERS_TIMEOUT_S, h11.SEND_BODY: BODY_TIMEOUT_S}.get(client_state)
         if limit_s is not None:
             self._awaited_state = client_state
             self._deadline = self.loop.call_later(limit_s, self.transport.abort)

@@ -247,7 +247,7 @@ class Indexer:
 
 MIN_GAP_S = 0.5
 """Shortest time between two events. Without it, a fast chain would update pages faster than viewers can read."""
-BEAT_S = 15.0
+KEEP_ALIVE_INTERVAL_S = 15.0
 """Time between two keep-alive comments. Without them, proxies would close idle connections."""
 RETRY_MS = 2_000
 
@@ -309,7 +309,7 @@ class EventBroadcaster:
             yield encode_event(self._render())
             while not self._closed:
                 try:
-                    async with asyncio.timeout(BEAT_S):
+                    async with asyncio.timeout(KEEP_ALIVE_INTERVAL_S):
                         await has_news.wait()
                 except TimeoutError:
                     yield b": still here\n\n"

@@ -41,12 +41,12 @@ def describe_listener(listener: socket.socket, host: str, *, is_secure: bool = F
 
 STOP_S = 3.0
 """When the server stops, it waits this long for open responses to finish."""
-KEEP_S = 30
+IDLE_TIMEOUT_S = 30
 """Time after which an idle connection is closed.
 
 Viewers read a page for some time before they request the next page.
 """
-RENEW_S = 30.0
+CERTIFICATE_POLL_S = 30.0
 """Interval at which the certificate's files are checked for changes."""
 THREADS = 16
 """Number of threads that read from the source and from files. Each has its own connection to the index."""
@@ -66,7 +66,7 @@ def build_config(site: Site, files: tuple[Path, Path] | None = None) -> uvicorn.
         limit_concurrency=get_max_connections(),
         ws="none",
         backlog=BACKLOG,
-        timeout_keep_alive=KEEP_S,
+        timeout_keep_alive=IDLE_TIMEOUT_S,
         timeout_graceful_shutdown=int(STOP_S),
         ssl_certfile=None if files is None else files[0],
         ssl_keyfile=None if files is None else files[1],
@@ -117,7 +117,7 @@ class WebServer:
         """Reload the certificate and its key whenever their files change, until cancelled. New connections use them."""
         loaded_contents: list[bytes] = [path.read_bytes() for path in files]
         while True:
-            await asyncio.sleep(RENEW_S)
+            await asyncio.sleep(CERTIFICATE_POLL_S)
             try:
                 contents = [path.read_bytes() for path in files]
                 if contents != loaded_contents:

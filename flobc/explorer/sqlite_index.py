@@ -40,7 +40,7 @@ from flobc.version import __version__
 NAME = "index.sqlite"
 LOCK = "lock"
 PREFIX = "flobc-explorer-"
-YOUNG_S = 60
+MIN_ABANDONED_AGE_S = 60
 """Age below which a temporary directory is never deleted, because its explorer may not have locked it yet."""
 FORMAT = 12
 """Increase this with every change of the tables or of their content."""
@@ -99,7 +99,11 @@ def remove_abandoned() -> None:
         with contextlib.suppress(OSError):  # it is being deleted, or belongs to another user
             status = directory.lstat()
             lock = directory / LOCK
-            if status.st_uid == os.getuid() and time.time() - lock.lstat().st_mtime > YOUNG_S and not _is_locked(lock):
+            if (
+                status.st_uid == os.getuid()
+                and time.time() - lock.lstat().st_mtime > MIN_ABANDONED_AGE_S
+                and not _is_locked(lock)
+            ):
                 shutil.rmtree(directory, ignore_errors=True)
 
 

@@ -50,7 +50,7 @@ from flobc.study_proof.participation import describe_delivered
 from flobc.version import __version__
 
 PAGE = 200
-REST_S = 5.0
+MIN_VERIFICATION_GAP_S = 5.0
 """Shortest time between two verifications. If viewers ask more often, they get the last result."""
 
 
@@ -85,7 +85,7 @@ class Verification:
     def start(self) -> None:
         """Start a verification, unless one is in progress or has just ended."""
         with self._lock:
-            has_just_ended = self.progress.is_over and time.monotonic() - self._ended_s < REST_S
+            has_just_ended = self.progress.is_over and time.monotonic() - self._ended_s < MIN_VERIFICATION_GAP_S
             if self.progress.state == "running" or has_just_ended:
                 return
             self.progress = VerificationProgress("running")
@@ -136,13 +136,13 @@ class Verification:
                 return
 
 
-KEPT_BLOCKS = 32
-KEPT_S = 5.0
+BLOCK_CACHE_SIZE = 32
+BLOCK_CACHE_TTL_S = 5.0
 """Size of the cache for blocks with bodies, and how long an entry is valid."""
 SHARE_ROWS = 12
 SHARE_COLUMNS = 50
 """This many trainers and rounds fit beside the learning curve, and on a phone."""
-LATEST = 8
+NUM_LATEST_ROWS = 8
 MAX_DRAWN = 400
 """A curve of test results has about this many points."""
 
@@ -214,7 +214,7 @@ class Explorer:
             "version": __version__,
         }
 
-        self._get_block = functools.lru_cache(KEPT_BLOCKS)(self._fetch_block)
+        self._get_block = functools.lru_cache(BLOCK_CACHE_SIZE)(self._fetch_block)
         self._live_html = Markup()
         self._live_cache_key: object = None
         self._delivered_sentence = ""
@@ -271,7 +271,7 @@ class Explorer:
         """
         try:
             # The current period is part of the cache's key, so that entries expire when the next period begins.
-            return self._get_block(height, time.monotonic() // KEPT_S)
+            return self._get_block(height, time.monotonic() // BLOCK_CACHE_TTL_S)
         except LookupError:
             return None
 
@@ -315,9 +315,8 @@ class Explorer:
         test_series = {}
         for name, points in list_curves(self.reader.read_tests()).items():
             step = max(1, len(points) // MAX_DRAWN)
-            test_series[name] = Series(
-                "test set", points[::-step][::-1]
-            )  # thinned from the end, to keep the newest point
+            # Thinned from the end, to keep the newest point.
+            test_series[name] = Series("test set", points[::-step][::-1])
 
         def draw(curve: str, name: str) -> Markup:
             series = [Series("validators' median", curves[curve]), test_series.pop(name, Series("test set", ()))]
@@ -364,7 +363,7 @@ class Explorer:
         """Return the values for the page about health, and for its summary on the overview."""
         notices = self._read_notices()
         return {
-            "blocks": self.queries.list_blocks(count=LATEST).rows,
+            "blocks": self.queries.list_blocks(count=NUM_LATEST_ROWS).rows,
             "sealing": self._client.get_configuration(self.index.height),
             "totals": self.queries.read_totals(),
             "broken": self.queries.list_broken(),
@@ -391,7 +390,7 @@ class Explorer:
         return {
             **health,
             "trainers": len(trainers),
-            "updates": self.queries.list_latest_updates(LATEST),
+            "updates": self.queries.list_latest_updates(NUM_LATEST_ROWS),
             "members": self._list_members(),
             "sites": self.describe_sites(),
             "rate": self.queries.measure_rate(),

@@ -31,7 +31,7 @@ MAX_COLUMNS = 50
 MAX_ROWS = 100_000
 """Limits for an uploaded file. A file from an explorer reaches the limit of bytes before the limit of rows."""
 MAX_COMPARISONS = 4
-SEND_S = 60.0
+UPLOAD_TIMEOUT_S = 60.0
 """Number of simultaneous uploads, and the time limit for each. The number is small, because uploads are in memory."""
 BLOCK_COLUMNS = (
     "height", "header", "parent", "model", "closing", "loss", "metric", "accepted", "rejected", "unused",
@@ -215,7 +215,7 @@ async def _receive_file(request: Request) -> bytes:
     parts = []
     size = 0
     try:
-        async with asyncio.timeout(SEND_S):
+        async with asyncio.timeout(UPLOAD_TIMEOUT_S):
             async for part in request.stream():
                 size += len(part)
                 if size > MAX_COMPARED_BYTES:
@@ -223,7 +223,7 @@ async def _receive_file(request: Request) -> bytes:
                     raise HTTPException(413, f"The file is larger than {maximum}; shorten it.")
                 parts.append(part)
     except TimeoutError as error:
-        raise HTTPException(408, f"The file did not arrive within {SEND_S:.0f} s; try again.") from error
+        raise HTTPException(408, f"The file did not arrive within {UPLOAD_TIMEOUT_S:.0f} s; try again.") from error
     return b"".join(parts)
 
 

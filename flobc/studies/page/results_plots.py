@@ -239,9 +239,8 @@ class _Forest:
             drawing.add("polygon", points=" ".join(f"{a:.1f},{b:.1f}" for a, b in corners), stroke="black")
             return
 
-        side = max(
-            2.5, _ROW_HEIGHT / 2 * math.sqrt(line.patients / self._max_patients)
-        )  # the area shows the site's weight
+        # The area shows the site's weight.
+        side = max(2.5, _ROW_HEIGHT / 2 * math.sqrt(line.patients / self._max_patients))
         drawing.connect((low, high), (y, y), _BLUE, stroke_width="1")
         fill = _BLUE if is_counted else "white"
         drawing.add("rect", x=x - side / 2, y=y - side / 2, width=side, height=side, stroke=_BLUE, fill=fill)

@@ -129,9 +129,8 @@ def find_table_cohort(rows: TableRows, encoding: TableEncoding, site: str | None
     person_column = Persons(rows.whole.select(included_rows.tolist()), encoding).column
     persons = identify_persons(rows.whole, person_column)
     num_eligible = count_persons(persons[rows.eligible[is_site_row[rows.eligible]]])
-    first_row_indices = included_rows[
-        np.unique(persons[included_rows], return_index=True)[1]
-    ]  # the first row of each included patient
+    _, first_occurrences = np.unique(persons[included_rows], return_index=True)
+    first_row_indices = included_rows[first_occurrences]  # one row for each included patient
 
     cohort = Cohort(
         tuple(persons[part] for part in parts),
@@ -151,18 +150,24 @@ def find_table_cohort(rows: TableRows, encoding: TableEncoding, site: str | None
     for part_index, part in enumerate(parts if rows.split_by else [included_rows]):
         steps[persons[part]] = included + part_index
 
-    # The columns that decide who is included: outcome columns with a missing code, and those of the study's criteria.
-    outcome_columns = filter(None, (encoding.label.column, encoding.time))
-    criteria = {column.name for column in outcome_columns if mark_declared_missing(column, rows.whole).any()}
-    criteria |= {parse_criterion(criterion)[0] for criterion in rows.where}
-
     return replace(
         cohort,
         buckets=buckets[persons[first_row_indices]],
-        criteria=tuple(sorted(map(shorten_name, criteria))),
+        criteria=_list_selecting_columns(rows, encoding),
         split_by=shorten_name(rows.split_by) if rows.split_by else "",
         flow_sketches=sketch_sets(buckets, steps, steps.max() + 1),
     )
+
+
+def _list_selecting_columns(rows: TableRows, encoding: TableEncoding) -> tuple[str, ...]:
+    """Return the names of the columns that decide who is included in a study.
+
+    These are the columns in the study's criteria, and the outcome's columns if a row has a code for "missing" there.
+    """
+    outcome_columns = filter(None, (encoding.label.column, encoding.time))
+    names = {column.name for column in outcome_columns if mark_declared_missing(column, rows.whole).any()}
+    names |= {parse_criterion(criterion)[0] for criterion in rows.where}
+    return tuple(sorted(map(shorten_name, names)))
 
 
 def find_example_cohort(parts: Sequence[Examples], chosen: Sequence[Indices]) -> Cohort:
@@ -287,9 +292,8 @@ def shows_few_patients(numbers: Numbers, persons: Indices, min_patients: int) ->
     They do so if the numbers have so few distinct values that the two determine the count of each, as with a rare flag.
     """
     distinct_values = np.unique(numbers)
-    if (
-        len(distinct_values) <= 1
-    ):  # winsorising may have made all values equal, and the mean is then one patient's value
+    # Winsorising may have made all values equal, and the mean is then one patient's value.
+    if len(distinct_values) <= 1:
         return True
     if len(distinct_values) > _FEW_VALUES:
         return False

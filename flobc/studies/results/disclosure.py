@@ -259,6 +259,8 @@ def _release_performance(figures: SiteFigures, description: SiteFigures) -> Perf
 
     if not _may_state_events(performance, flow.patients or 0, description.outcome, min_patients):
         gain_over_constant = performance.metrics["accuracy"].minus_constant if performance.kind == "classes" else None
+        # The metrics of these kinds depend on the number of events. With more classes, a model that is exactly as
+        # accurate as the constant answer has the share of that answer's class as its accuracy.
         if performance.kind in ("binary", "survival") or (
             gain_over_constant is not None and not gain_over_constant.value
         ):

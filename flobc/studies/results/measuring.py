@@ -378,9 +378,8 @@ class SiteData:
         else:
             alone_outcomes = None if alone is None else self._predict(task, alone, parts)
             standard_performance = measure_outcomes(outcomes, persons, min_patients, alone_outcomes)
-            if (
-                not isinstance(standard_performance, Performance) or standard_performance.is_winsorised
-            ):  # an own metric cannot be winsorised
+            # An own metric cannot be winsorised.
+            if not isinstance(standard_performance, Performance) or standard_performance.is_winsorised:
                 return standard_performance
             fields = dict(standard_performance)
             own_metric_candidates = [chain_metric] if chain_metric and chain_metric.name not in _USUAL_METRICS else []

@@ -59,17 +59,26 @@ class Rule(FileModel):
             delta: The data set's delta, at which ``max_epsilon`` holds.
             is_reviewed: Whether a steward has approved this code, task and schema for this data set.
         """
-        return (
-            ("proposers" not in self.model_fields_set or study.proposer in self.proposers)
-            and (is_reviewed if self.code == "approved-before" else not study.has_foreign_code)
-            # Two sets of criteria can differ by one patient.
-            and not (study.options and study.options.where)
-            # Any value can be declared missing, such as the outcome "survived" or one patient's number.
-            and (is_reviewed or not has_unusual_codes(study.proposal.schema))
-            # Sites that train alone can choose the model, and chosen weights can probe the data.
-            and (not study.proposal.rounds or study.proposal.min_sites >= self.min_sites)
-            and (self._matches_training(study, delta) if site in study.proposal.trainers else self.max_epsilon is None)
-        )
+        proposal = study.proposal
+        is_proposer_allowed = "proposers" not in self.model_fields_set or study.proposer in self.proposers
+        is_code_allowed = is_reviewed if self.code == "approved-before" else not study.has_foreign_code
+        if not (is_proposer_allowed and is_code_allowed):
+            return False
+
+        # Eligibility criteria need a steward, because the cohorts of two sets of criteria can differ by one patient.
+        if study.options and study.options.where:
+            return False
+        # Unusual codes can select patients too: a schema can declare any value missing, such as one patient's number.
+        if not is_reviewed and has_unusual_codes(proposal.schema):
+            return False
+        # If too few sites train, they can choose the model's weights, and chosen weights can probe the data.
+        if proposal.rounds and proposal.min_sites < self.min_sites:
+            return False
+
+        if site in proposal.trainers:
+            return self._matches_training(study, delta)
+        # This site would only measure. Its report has no noise, so a rule that limits epsilon cannot cover it.
+        return self.max_epsilon is None
 
     def _matches_training(self, study: ProposedStudy, delta: float) -> bool:
         """Return whether a training is cautious enough for this site to take part without its steward.

@@ -331,9 +331,8 @@ def _describe_study(site: Site, state: SiteState, board: Board, study: BoardStud
     answers = {name: _find_answer(study, name) for name in proposal.sites}
     participation = state.find(proposed.id)
     card = proposed.version.find_card(state.key)
-    if (
-        participation is not None and card is not None
-    ):  # the card is missing if the study knows only a former key of the site
+    # The card is missing if the study knows only a former key of the site.
+    if participation is not None and card is not None:
         answers[card.name] = _describe_own_answer(participation)
 
     dataset = site.policy.datasets.get(proposal.dataset)

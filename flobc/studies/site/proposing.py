@@ -119,6 +119,7 @@ def build_proposal(
         if terms.compare_alone and not can_compare:
             raise UsageError(f"{loaded_task.name} shows no test examples to compare on; leave --compare-alone out.")
 
+        # The genesis has no validators and trainers yet, because their keys come with the sites' consents.
         genesis, _ = build_genesis(settings, loaded_task, (), ())
         warn_of_single_step(settings.training, settings.params)
         code = find_task_code(task_name)

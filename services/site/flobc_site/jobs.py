@@ -23,11 +23,11 @@ from flobc.study_proof.proposals import ProposedStudy
 
 JOB_PREFIX = "0-check-"
 """The beginning of a job's name. No study's name begins with a digit."""
-FRESH_S = 600
+MAX_CHECK_AGE_S = 600
 """A site acts only on a check that is younger, because data changes. A steward's review takes about as long."""
 MAX_ATTEMPTS = 2
 """A job may be killed once without a fault of the study, as when its machine is drained."""
-LONGEST_S = 12 * 3600
+JOB_TIMEOUT_S = 12 * 3600
 """A job that measures a large model on a processor may take a night. After that, it makes room for others."""
 
 
@@ -224,8 +224,8 @@ class StudyJobs:
     def _find_failure(self, job: _Job, now_s: int, *, is_started: bool) -> Check | None:
         """Return a failed check if a job has run too long or has ended too often without a result, or else None."""
         log = f"see the log of {job.assignment.name}"
-        if is_started and now_s > job.since_s + LONGEST_S:
-            return build_failure(f"The check took more than {LONGEST_S // 3600} hours; {log}.")
+        if is_started and now_s > job.since_s + JOB_TIMEOUT_S:
+            return build_failure(f"The check took more than {JOB_TIMEOUT_S // 3600} hours; {log}.")
         if not is_started and job.attempts >= MAX_ATTEMPTS:
             return build_failure(f"The check keeps ending without a result, perhaps for lack of memory; {log}.")
         return None

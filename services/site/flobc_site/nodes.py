@@ -42,11 +42,11 @@ from flobc_site.jobs import JOB_PREFIX, plan_job
 MAX_STARTS = 4
 """A study fails here after this many starts without a new block. One more may be lost to a port that was just taken."""
 RESTART_S = 3
-COMPARE_S = 60
+DATA_RECHECK_S = 60
 """This often, a study whose data has changed checks whether it is restored. Each check reads all of the data."""
-DEPARTED_S = 30
+DEPARTURE_GRACE_S = 30
 """After too many sites have left, the ledger has this long to get blocks that were certified before."""
-SILENT_S = 14 * 24 * 3600
+MAX_SILENCE_S = 14 * 24 * 3600
 """A study without a new block gives up its slot after this time, which is twice the longest timeout of a round."""
 
 logger = logging.getLogger(__name__)
@@ -150,11 +150,7 @@ class StudyNodes:
         Raises:
             FlobcError: If the runner fails. An error of a single study only becomes one of the ``problems``.
         """
-        started_studies = {
-            name: stuck_reason
-            for name, stuck_reason in self._runner.list_started().items()
-            if not name.startswith(JOB_PREFIX)
-        }
+        started_studies = self._list_started_studies()
         self.problems = [
             f"The study {name} does not run: {stuck_reason}"
             for name, stuck_reason in started_studies.items()
@@ -197,9 +193,8 @@ class StudyNodes:
                         self._store(state)
                     elif can_start:
                         self._start(state, participation, run, policy, now_s)
-                elif (
-                    participation in serving_studies and can_start
-                ):  # it has finished here, but slower sites need the validator
+                elif participation in serving_studies and can_start:
+                    # The study has finished here, but slower sites still need this site's validator.
                     self._start(state, participation, run, policy, now_s)
                 elif is_started and not may_be_needed:
                     self._runner.stop(name)
@@ -210,6 +205,11 @@ class StudyNodes:
                     self._store(state)
                     run.folder.remove(self._directory.logs / name)
                     run.progress = Progress(height=run.progress.height, site_table=run.progress.site_table)
+
+    def _list_started_studies(self) -> dict[str, str | None]:
+        """Return the names of the studies that the runner has started, each with why it is stuck, or None."""
+        started = self._runner.list_started()
+        return {name: stuck_reason for name, stuck_reason in started.items() if not name.startswith(JOB_PREFIX)}
 
     @contextmanager
     def _noting_errors(self, name: str) -> Iterator[None]:
@@ -328,13 +328,13 @@ class StudyNodes:
             yield "the site has lost the study's files"
         if self._find_dataset_paths(run, policy) is None:
             yield f"the site no longer offers the data set {run.study.proposed.proposal.dataset}"
-        if now_s > run.advanced_s + SILENT_S:
-            yield f"there was no new block for {SILENT_S // 86400} days"
+        if now_s > run.advanced_s + MAX_SILENCE_S:
+            yield f"there was no new block for {MAX_SILENCE_S // 86400} days"
 
         departures = None if board is None else describe_departures(run.study, board)
         if departures and run.height < run.study.proposed.proposal.rounds:
             run.departed_s = run.departed_s or now_s
-            if now_s >= max(run.departed_s, run.advanced_s) + DEPARTED_S:
+            if now_s >= max(run.departed_s, run.advanced_s) + DEPARTURE_GRACE_S:
                 yield departures
 
     def _count_published(self, run: _Run) -> int | None:
@@ -358,7 +358,7 @@ class StudyNodes:
         """Write a study's input and start its supervisor, unless it was started too recently or too often."""
         proposed = run.study.proposed
         dataset_paths = self._find_dataset_paths(run, policy)
-        pause_s = COMPARE_S if self.has_other_data(participation) else RESTART_S
+        pause_s = DATA_RECHECK_S if self.has_other_data(participation) else RESTART_S
         if dataset_paths is None or now_s < run.started_s + pause_s or run.starts >= MAX_STARTS:
             return
         for path in dataset_paths.values():

@@ -41,7 +41,7 @@ from flobc_site.tunnels import Tunnels
 
 BROKERS_S = 5.0
 """The shortest time between two questions for Kafka's brokers, so that refused requests cannot flood Kafka."""
-REPORTED_S = 24 * 3600
+REFUSAL_TTL_S = 24 * 3600
 """How long a refusal stays a problem. It outlasts its study, which may have failed because of it."""
 MAX_REPORTED = 5
 """The refusals of one study that are named, so that code cannot flood the log."""
@@ -129,7 +129,7 @@ class SiteProxy:
             self._refusals = {
                 sentence_parts: refusal
                 for sentence_parts, refusal in self._refusals.items()
-                if self._clock() < refusal.at_s + REPORTED_S and not is_allowed(refusal.address, allowed_hosts)
+                if self._clock() < refusal.at_s + REFUSAL_TTL_S and not is_allowed(refusal.address, allowed_hosts)
             }
             return [f"{subject} {predicate}." for subject, predicate in self._refusals]
 

@@ -196,9 +196,8 @@ class LocalRunner:
         study_root = _SANDBOX_ROOT if is_sandboxed else folder.root
         folders = [str(study_root / name) for name in ("input", "work", "data")]
         command = [sys.executable, "-P", "-m", assignment.program, *folders]
-        environment = _build_environment(
-            study_root / "work", _SANDBOX_ROOT / "shared" if is_sandboxed else get_cache().parent
-        )
+        kernel_cache_root = _SANDBOX_ROOT / "shared" if is_sandboxed else get_cache().parent
+        environment = _build_environment(work=study_root / "work", kernels=kernel_cache_root)
 
         log_folder = self._directory.logs / assignment.name
         self._directory.logs.mkdir(0o700, exist_ok=True)
@@ -208,7 +207,7 @@ class LocalRunner:
         with ExitStack() as cleanup, (log_folder / "supervisor.txt").open("ab") as log:
             cleanup.callback(self._proxy.dismiss, assignment.name)
             network = cleanup.enter_context(closing(SandboxNetwork(assignment, self._proxy))) if is_sandboxed else None
-            if network is None:
+            if network is None:  # without a sandbox, links stand in for the mounts of the data sets
                 _link_data(study_root / "data", self._place_data(assignment, study_root))
                 environment |= self._proxy.admit(assignment, self._proxy_address)
             else:
@@ -225,7 +224,7 @@ class LocalRunner:
                 start_new_session=True,
             )
             self._started[assignment.name] = _StartedProcess(
-                process, folder, network, cleanup.pop_all(), assignment.is_job, inodes
+                process, folder, network, cleanup=cleanup.pop_all(), is_job=assignment.is_job, inodes=inodes
             )
 
     def stop(self, name: str) -> None:

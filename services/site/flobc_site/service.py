@@ -100,7 +100,7 @@ from flobc.study_proof.proof import read_proof
 from flobc.study_proof.proposals import ProposedStudy, read_proposal
 from flobc.study_proof.records import BoardRecord, Proposal, RecordBody, Report, Status, Stop, sign_record
 from flobc_site.board_link import BoardLink, find_kafka_access, open_board
-from flobc_site.jobs import FRESH_S, StudyJobs
+from flobc_site.jobs import MAX_CHECK_AGE_S, StudyJobs
 from flobc_site.nodes import StudyNodes
 from flobc_site.outcomes import OutcomeFiles
 from flobc_site.presence_link import PresenceLink, open_heartbeats
@@ -399,11 +399,11 @@ class SiteService:
         """Return the site with the results of its finished data checks.
 
         A started study without training publishes the statistics of its check. If that check is older than
-        ``FRESH_S``, it is discarded here, so that it runs again.
+        ``MAX_CHECK_AGE_S``, it is discarded here, so that it runs again.
         """
         for participation in self._state.participations:
             if participation.proof and not (participation.end or participation.has_chain):
-                self._jobs.forget(participation.study, now_s - FRESH_S)
+                self._jobs.forget(participation.study, now_s - MAX_CHECK_AGE_S)
         return replace(site, checks=self._jobs.list_checks(site.policy, self._state))
 
     def _end_studies_without_training(self, site: Site, now_s: int) -> None:
@@ -529,9 +529,9 @@ class SiteService:
 
         if state != self._state:
             # If the data had changed or the check had findings, the steward may have fixed the data since, so the
-            # check is always repeated. Otherwise it is repeated only if it is older than FRESH_S.
+            # check is always repeated. Otherwise it is repeated only if it is older than MAX_CHECK_AGE_S.
             may_be_fixed = has_other_data or (check is not None and check.doubts)
-            self._jobs.forget(study_id, before_s=inf if may_be_fixed else now_s - FRESH_S)
+            self._jobs.forget(study_id, before_s=inf if may_be_fixed else now_s - MAX_CHECK_AGE_S)
             self._store(state)
 
     def _propose(self, proposal: Proposal, site: Site, board: Board, now_s: int) -> bool:

@@ -169,7 +169,7 @@ def test_the_next_explorer_deletes_a_killed_one_s_directory(tmp_path: Path, monk
 
 def test_a_running_explorer_keeps_its_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    monkeypatch.setattr(keeping, "YOUNG_S", -1)
+    monkeypatch.setattr(keeping, "MIN_ABANDONED_AGE_S", -1)
     first = IndexFile(None, b"chain")
     second = IndexFile(None, b"chain")
     assert first.path.parent.is_dir()

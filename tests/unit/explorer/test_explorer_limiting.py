@@ -50,8 +50,8 @@ def read_until(connection: socket.socket, words: bytes) -> None:
     ],
 )
 def test_a_slow_client_is_disconnected(half: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limiting, "HEAD_S", SHORT_S)
-    monkeypatch.setattr(limiting, "BODY_S", SHORT_S)
+    monkeypatch.setattr(limiting, "HEADERS_TIMEOUT_S", SHORT_S)
+    monkeypatch.setattr(limiting, "BODY_TIMEOUT_S", SHORT_S)
     with explored(1) as viewer, connect(viewer) as connection:
         with suppress(ConnectionError):  # on a busy machine, the deadline may pass before this
             connection.sendall(half[:-1])
@@ -61,7 +61,7 @@ def test_a_slow_client_is_disconnected(half: bytes, monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.slow
 def test_a_keep_alive_connection_and_a_stream_outlive_the_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limiting, "HEAD_S", 1.0)  # a busy machine sends late
+    monkeypatch.setattr(limiting, "HEADERS_TIMEOUT_S", 1.0)  # a busy machine sends late
     with explored(1) as viewer, connect(viewer) as connection:
         connection.sendall(b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
         with connect(viewer) as kept, connect(viewer) as silent:
@@ -99,7 +99,7 @@ def test_streams_are_bounded_in_total() -> None:
 def test_connections_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """The first connections above the limit get status 503; all further ones are closed at once."""
     monkeypatch.setattr(limiting, "MAX_CONNECTIONS", 4)
-    monkeypatch.setattr(limiting, "HEAD_S", NEVER_S)
+    monkeypatch.setattr(limiting, "HEADERS_TIMEOUT_S", NEVER_S)
     with explored(1) as viewer, ExitStack() as connections:
         for _ in range(4):
             connections.enter_context(connect(viewer)).sendall(b"GET / HTTP/1.1\r\n")

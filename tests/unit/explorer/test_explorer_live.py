@@ -243,7 +243,7 @@ def test_requests_viewers_and_verifications_are_counted() -> None:
 
 
 def test_closing_ends_a_waiting_stream_without_another_event(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flobc.explorer.live_indexer.BEAT_S", NEVER_S)
+    monkeypatch.setattr("flobc.explorer.live_indexer.KEEP_ALIVE_INTERVAL_S", NEVER_S)
     hub = EventBroadcaster(lambda: "now")
 
     async def watch() -> list[bytes]:

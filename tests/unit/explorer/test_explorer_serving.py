@@ -23,7 +23,7 @@ from tests.support.waiting import wait_until
 
 def test_pages_and_ledgers_use_tls_if_it_is_configured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """New connections also get a certificate that was renewed in its file."""
-    monkeypatch.setattr(serving, "RENEW_S", 0.05)
+    monkeypatch.setattr(serving, "CERTIFICATE_POLL_S", 0.05)
     simulation = ExploredChain()
     simulation.grow(2)
 

@@ -18,7 +18,7 @@ from flobc.studies.rules.allowed_hosts import is_allowed
 from flobc.studies.rules.policy import parse_policy
 from flobc.studies.site.directory import SiteDirectory
 from flobc_site.pod_entry import await_isolation
-from flobc_site.proxy import BROKERS_S, MAX_REPORTED, REPORTED_S, SiteProxy
+from flobc_site.proxy import BROKERS_S, MAX_REPORTED, REFUSAL_TTL_S, SiteProxy
 from flobc_site.tunnels import Tunnels
 from tests.support.site_network import echo, serve, write_plan
 
@@ -114,7 +114,7 @@ def test_refused_names_are_not_resolved_and_cannot_flood_the_problems(site, monk
     assert asked == {"127.0.0.1"}
     site.proxy.dismiss("job")
     assert site.proxy.list_refusals()[MAX_REPORTED:] == ["A job for a study was refused further connections."]
-    site.now_s += REPORTED_S
+    site.now_s += REFUSAL_TTL_S
     assert site.proxy.list_refusals() == []
 
 

@@ -23,7 +23,7 @@ from flobc.studies.site.study_folder import KEPT_UPDATES, PROGRESS, RESULT, Stud
 from flobc.study_proof.federation import build_next_version
 from flobc.study_proof.records import Status, Stop, sign_record
 from flobc_site.jobs import MAX_ATTEMPTS
-from flobc_site.nodes import COMPARE_S, DEPARTED_S, MAX_STARTS, RESTART_S, SILENT_S
+from flobc_site.nodes import DATA_RECHECK_S, DEPARTURE_GRACE_S, MAX_SILENCE_S, MAX_STARTS, RESTART_S
 from tests.support.certificates import build_authority, build_tls
 from tests.support.memory_sites import STANDING, memory_sites
 from tests.support.scraping import add_up, scrape
@@ -190,12 +190,12 @@ def test_a_study_continues_without_one_site_and_fails_without_two(standing):
     """STUDY-13."""
     digest = standing.propose()
     standing["west"].ask(Decline(digest, "No"))
-    standing.settle(after_s=DEPARTED_S)
+    standing.settle(after_s=DEPARTURE_GRACE_S)
     assert list(list_running(standing)) == ["east", "north", "south"]
     assert ("warning", "west has left: No") in list_findings(standing["north"])
     standing["east"].ask(Decline(digest, "No"))
     assert list(list_running(standing)) == ["north", "south"], "their ledgers may still get the last block"
-    standing.settle(after_s=DEPARTED_S)
+    standing.settle(after_s=DEPARTURE_GRACE_S)
     assert not list_running(standing)
     assert standing["north"].get_answer().startswith("failed: without east, ")
     assert standing["west"].overview.find_study("relapse").stage == "failed"
@@ -230,7 +230,7 @@ def test_new_blocks_forgive_restarts_and_silence_frees_the_slot(standing):
         site.runner.running.clear()
         standing.settle(after_s=RESTART_S)
     assert site.get_answer() == "running"
-    standing.settle(after_s=SILENT_S + 1)
+    standing.settle(after_s=MAX_SILENCE_S + 1)
     assert site.get_answer() == "failed: there was no new block for 14 days"
 
 
@@ -431,7 +431,7 @@ def test_a_training_with_changed_data_waits_for_the_steward(standing):
     for _ in range(MAX_STARTS + 1):
         site.report(has_other_data=True)
         site.runner.running.clear()
-        standing.settle(after_s=COMPARE_S)
+        standing.settle(after_s=DATA_RECHECK_S)
     assert (site.get_answer(), site.get_view().waits_for) == ("running", "steward")
     assert "has changed since the site consented" in site.overview.problems[0]
     site.runner.check = PASSED.model_copy(update={"data": "0dd"})

@@ -33,7 +33,7 @@ from flobc.studies.site.requests import Approve, StartNow
 from flobc.studies.site.steward_pages import StewardPages
 from flobc.studies.site.study_export import verify_export
 from flobc.studies.site.study_folder import MEASUREMENT, RESULT, StudyFolder
-from flobc_site.jobs import FRESH_S
+from flobc_site.jobs import MAX_CHECK_AGE_S
 from tests.support.memory_sites import STANDING, memory_sites
 from tests.support.studies import FIGURES, NAMES, PASSED
 
@@ -64,7 +64,7 @@ def give_tables(sites):
 
 
 def propose(sites, /, name="relapse", origin=None, *, task=TASK, is_training=False, **changes):
-    terms = Terms(name, "Count", "patients", sites.now_s + 10 * FRESH_S, is_training=is_training)
+    terms = Terms(name, "Count", "patients", sites.now_s + 10 * MAX_CHECK_AGE_S, is_training=is_training)
     proposal = build_proposal(sites.federation.newest, terms, task, {}, Sample(sites["north"].runner.table), origin)
     assert sites["north"].ask(replace(proposal, **changes)) == ""
     return sites["north"].get_view(name).digest
@@ -340,7 +340,7 @@ def test_changed_data_is_reported_only_after_another_approval(sites):
     sites["west"].set_policy()
     digest = propose(sites)
     write_table(south.runner.table, 230)
-    sites.settle(after_s=FRESH_S + 1)
+    sites.settle(after_s=MAX_CHECK_AGE_S + 1)
     sites["west"].ask(Approve(digest))
     assert (south.get_view().awaited, south.get_view().waits_for) == (("south",), "steward")
     assert "patients has changed" in south.overview.problems[0]
