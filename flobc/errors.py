@@ -172,9 +172,10 @@ class LogLostError(DataError):
 class VerificationError(FlobcError):
     """A chain is invalid.
 
-    Attributes:
-        height: The height of the block that fails the check.
-        rule: The id of the rule in ``spec/`` that it breaks.
+    Args:
+        height: The height of the block that fails the check. It is also an attribute.
+        rule: The id of the rule in ``spec/`` that the block breaks. It is also an attribute.
+        message: What was expected and what was found.
     """
 
     verb = "breaks"
