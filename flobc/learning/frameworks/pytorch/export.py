@@ -72,9 +72,7 @@ def restore_module(module: nn.Module, spec: ModelSpec, vector: Vector) -> nn.Mod
         UsageError: A tensor does not match ``spec``. Frozen tensors are compared by their digests (CHAIN-19).
     """
     module_tensors = {
-        name: tensor_spec
-        for name, tensor_spec in module.state_dict(keep_vars=True).items()
-        if isinstance(tensor_spec, Tensor)
+        name: value for name, value in module.state_dict(keep_vars=True).items() if isinstance(value, Tensor)
     }
     for tensor_spec in spec.tensors:
         if tensor_spec.name.startswith(DIGEST_PREFIXES):

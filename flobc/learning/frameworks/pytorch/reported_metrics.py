@@ -124,22 +124,22 @@ class _Batch:
 
     def get_inputs(self, metric: Any) -> tuple[Any, Labels]:
         """Return outputs and labels in the form that this metric takes."""
-        library_module = find_origin(metric)
-        needs_masks = ".segmentation." in library_module or (
-            library_module.startswith("monai.") and ".regression." not in library_module
+        library_path = find_origin(metric)
+        needs_masks = ".segmentation." in library_path or (
+            library_path.startswith("monai.") and ".regression." not in library_path
         )
-        if library_module and (needs_masks or self.predictions is not None):
+        if library_path and (needs_masks or self.predictions is not None):
             return build_inputs(metric, self.require())
 
         scores, labels = self.raw
-        is_user_metric = not library_module and metric is not compute_concordance
-        if is_user_metric or ".detection." in library_module:
+        is_user_metric = not library_path and metric is not compute_concordance
+        if is_user_metric or ".detection." in library_path:
             return scores, labels
 
         labels = require_tensor(labels)
-        if library_module and scores.numel() == labels.numel() == len(labels):
+        if library_path and scores.numel() == labels.numel() == len(labels):
             scores = scores.reshape(labels.shape)
-        return scores, labels.long() if ".classification." in library_module else labels
+        return scores, labels.long() if ".classification." in library_path else labels
 
 
 class _Accumulator:

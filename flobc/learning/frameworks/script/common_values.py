@@ -227,7 +227,7 @@ def _summarize(columns: Array) -> Statistics:
 
 
 def _pool(name: str, sites: Sequence[Statistics]) -> Statistics:
-    """Return the mean and standard deviation of all sites' values together, rounded to reveal little.
+    """Return the mean and standard deviation of all sites' values together, rounded as ``_DIGITS`` describes.
 
     Each site counts by its number of values. Raise DataError if the columns differ, or one has too few values.
     """
