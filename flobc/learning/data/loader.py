@@ -1364,9 +1364,8 @@ def _load_pictures(path: Path, pictures: Sequence[ImageFile], data_options: Data
         channels, size, _ = model_encoding["shape"]
 
     def standardise(picture: Any) -> Any:
-        return (image_decoding.read_pixels(picture, size, channels) - _PIXEL_ENCODING["mean"]) / _PIXEL_ENCODING[
-            "scale"
-        ]
+        pixels = image_decoding.read_pixels(picture, size, channels)
+        return (pixels - _PIXEL_ENCODING["mean"]) / _PIXEL_ENCODING["scale"]
 
     # A pretrained model brings its own conversion of images. For any other model, the pixels are standardised here.
     inputs = pretrained_images.open_images(pictures, data_options.encode_picture or standardise)

@@ -32,7 +32,7 @@ def compute_delta(epsilon: float, loss: float) -> float:
 
     lower_point = epsilon / loss - loss / 2
     upper_point = epsilon / loss + loss / 2
-    # The second term is exp(epsilon) * P(N > far). Written like this, it neither overflows nor loses digits.
+    # The second term is exp(epsilon) * P(N > upper_point). Written like this, it neither overflows nor loses digits.
     return max(
         0.0,
         erfc(lower_point / sqrt(2)) / 2
