@@ -266,9 +266,8 @@ def _find_slowing(block: Block) -> dict[bytes, int]:
     scored_updates = [(block.body.decisions[index], block.body.headers[index].norm) for index in block.body.scored]
     if not losses or not scored_updates:
         return {}
-    if (
-        median_high(decision.score for decision, _ in scored_updates) <= 0
-    ):  # there is no helpful majority to work against
+    has_helpful_majority = median_high(decision.score for decision, _ in scored_updates) > 0
+    if not has_helpful_majority:
         return {}
 
     model_loss = median_high(model for _, model in losses)

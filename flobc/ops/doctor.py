@@ -769,9 +769,8 @@ def _check_validators(state: ChainState, blocks: Sequence[Block]) -> CheckResult
 
     count = len(state.validators)
     silent_names = [state.get_name(key) for key in state.validators if key not in active_keys]
-    names_to_report = (
-        silent_names if state.height > 0 else []
-    )  # before the first block, nobody is expected to have voted
+    # Before the first block, nobody is expected to have voted.
+    names_to_report = silent_names if state.height > 0 else []
     what = f"voted in the last {VOTE_BLOCKS} blocks"
     return _describe_activity("validators", count - len(silent_names), count, what, names_to_report)
 

@@ -125,7 +125,7 @@ def export(
     if model_height:  # None is the newest model and 0 the first one, which both always exist
         require_height(model_height, "--height", reader.height)
 
-    # If the run has stored how its data is encoded, a single file can be written without loading the task.
+    # If the run's stored encoding is the model's only frozen tensor, a single file can be written without the task.
     encoding = find_encoding_for_export(location.path, reader.genesis.model) if is_single_file else None
     if encoding is not None:
         manifest = export_model(reader, out, model_height, force=force, encoding=encoding)

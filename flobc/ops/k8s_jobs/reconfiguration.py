@@ -111,7 +111,7 @@ def _approve(client: NamespaceClient, options: Sequence[str]) -> None:
 
 
 def _validate_change(earlier_options: Sequence[str], wanted_options: str) -> None:
-    """Refuse a change from the ``earlier_options`` options that this Job may not approve, or cannot."""
+    """Refuse a change from the ``earlier_options`` that this Job may not approve, or cannot."""
     if os.environ["AUTO_APPROVE"] != "true":
         raise UsageError(
             f"The values change the chain from '{earlier_options[0]}' to '{wanted_options}', but "

@@ -94,7 +94,7 @@ class OwnSystem:
         root: The directory for the new system.
         plan: The load plan, which has the system's settings.
         say: A function that shows a message to the user.
-        keep: Whether to keep the directory after the test, as ``--keep`` asks. After a failure, it is always kept.
+        keep: Whether to keep the directory after the test, as ``--keep`` asks. After a FlobcError, it is always kept.
     """
 
     name = "a system of its own on this machine"

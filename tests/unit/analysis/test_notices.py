@@ -15,9 +15,9 @@ from flobc import RunResult, run
 from flobc.analysis.absences import CAUSES
 from flobc.analysis.advice import list_advice
 from flobc.analysis.problem_notices import (
-    _LEFT_OUT,
-    _SITE_DATA,
-    _SMALL,
+    _LEFT_OUT_REASONS,
+    _SITE_DATA_SENTENCES,
+    _SMALL_SHARE_REASONS,
     BlockSymptoms,
     Notice,
     NoticeWatch,
@@ -365,7 +365,9 @@ def test_a_trainer_is_told_once_and_only_about_itself(
     assert meter.values["flobc_notices", "left_out"] == count
 
 
-@pytest.mark.parametrize("cause", [*_LEFT_OUT, *_SMALL, *CAUSES, *_SITE_DATA, "claim", "opposed"])
+@pytest.mark.parametrize(
+    "cause", [*_LEFT_OUT_REASONS, *_SMALL_SHARE_REASONS, *CAUSES, *_SITE_DATA_SENTENCES, "claim", "opposed"]
+)
 def test_all_notices_of_a_cause_get_one_sentence_of_advice(cause: str) -> None:
     names = {bytes([number]) * 32: name for number, name in enumerate(("east", "north", "west"))}
     (advice,) = list_advice([Notice("left_out", cause, (key,), "{}") for key in names], Annotations(names))
