@@ -125,9 +125,8 @@ def choose_attackers(
     Raises:
         UsageError: If there are more attackers than nodes, or a name is unknown or repeated.
     """
-    ordered_specs = sorted(
-        specs, key=lambda spec: not spec.names
-    )  # names first, so that no fraction takes a named node
+    # Names come first, so that no fraction takes a named node.
+    ordered_specs = sorted(specs, key=lambda spec: not spec.names)
     validate_counts(ordered_specs, nodes, role, what)
 
     attacks: dict[int, A] = {}

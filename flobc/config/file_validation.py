@@ -47,7 +47,7 @@ class FileModel(BaseModel):
     @classmethod
     def _check_keys(cls, data: Any, info: ValidationInfo) -> Any:
         """Check the shape of a file's map, because pydantic's own errors do not tell what is allowed instead."""
-        if info.context is None:  # only ``read_model`` passes a context, so this data is not from a file
+        if info.context is None:  # data from a file always has a context, so a program is building the model
             return data
 
         annotations = {str(item.validation_alias or name): item.annotation for name, item in cls.model_fields.items()}

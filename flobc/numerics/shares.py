@@ -126,7 +126,7 @@ def mix_by_norms(
 ) -> Mixture:
     """Return the updates' weights, discounts and treatments after the part of a rule that needs only their norms.
 
-    A rule that compares updates first leaves out those that are far too long. A rule that clips shortens all updates to
+    A rule that reweighs updates first leaves out those that are far too long. A rule that clips shortens all updates to
     the median norm, by lowering their discounts.
 
     Args:

@@ -79,8 +79,8 @@ def derive_scoring(values: Given) -> Given:
 def derive_training(values: Given, user_values: Given, *, has_end: bool) -> Given:
     """Return the training settings that suit differential privacy, by parameter.
 
-    The learning rate falls linearly to 0 if the chain has a privacy budget and a last round. Otherwise it is constant,
-    at half the initial rate, which is the mean of that line.
+    The learning rate falls linearly to 0 if the chain has a privacy budget and a last round after the warm-up, unless
+    the user chose a constant schedule. Otherwise it is half the initial rate, which is the mean of that line.
 
     Args:
         values: The values of all parameters so far.

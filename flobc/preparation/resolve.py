@@ -293,7 +293,7 @@ def _resolve_new(user_values: dict[str, Any], task: Task | None, purpose: Purpos
     reserved_names = _list_reserved(preset, purpose)
     suggestions = {name: value for name, value in suggestions.items() if name not in reserved_names}
 
-    # Each step overrides the earlier ones: the task's training settings, the preset, its suggestions, the user.
+    # Each step overrides the earlier ones: the task's training settings, the preset, the task's suggestions, the user.
     values.apply(_list_training(task), TASK)
     values.apply(_read_preset(preset), f"preset {preset}")
     values.apply(suggestions, TASK)

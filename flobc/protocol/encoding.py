@@ -453,9 +453,8 @@ def _build_record_form(cls: type[Any], skip_last: bool) -> _Form:
                     values.append(form.read(reader))
 
         record = cls(*values)
-        if (
-            signature_field is not None
-        ):  # these bytes are the only encoding of the message, so it need not be encoded again
+        if signature_field is not None:
+            # These bytes are the only encoding of the message, so it need not be encoded again.
             record.__dict__["covered"] = reader.data[start : reader.offset - fields[signature_field].minimum]
         return record
 

@@ -112,9 +112,8 @@ class Declaration:
         if not isinstance(value, int | float):
             return True
 
-        maximum = (
-            sys.float_info.max if value_type is float else self.maximum
-        )  # the default of ``maximum`` is for integers only
+        # The default of ``maximum`` is for integers only.
+        maximum = sys.float_info.max if value_type is float else self.maximum
         reaches_minimum = value > self.minimum if self.above else value >= self.minimum
         return reaches_minimum and value <= maximum
 

@@ -300,7 +300,8 @@ def compute_weights(
     """Return one integer weight per submitter, in the given order, in units of 2^-20 (AGG-W2 to AGG-W8).
 
     A trainer's *mass* is its trust times its size. Its weight is its mass divided by the mass of all submitters, or by
-    a minimum share of the mass of all active trainers if that is larger. If all masses are 0, so are all weights.
+    a minimum share of the mass of all active trainers if that is larger. No weight exceeds ``find_weight_limit``. If
+    all masses are 0, so are all weights.
 
     Args:
         params: The chain's params for weights.

@@ -347,9 +347,8 @@ def carry(
             for key, entry in staying_entries.items()
         }
         state = replace(state, entries=build_entries(limited_entries))
-    elif len(staying_entries) < len(
-        state.entries
-    ):  # trainers were removed, so the other shares are scaled up to a whole
+    elif len(staying_entries) < len(state.entries):
+        # Trainers were removed, so the other shares are scaled up to a whole.
         trust, admitted_heights = _read_shares(TrustState(staying_entries))
         state = build_shares(trust, admitted_heights)
 

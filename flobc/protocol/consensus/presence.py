@@ -35,7 +35,7 @@ def may_return(params: SyncParams, entry: TrainerEntry, height: int) -> bool:
     """Return whether an absent trainer may ask rounds to wait for it again, after round ``height`` closed (SYNC-24).
 
     Its first returns without a scored update are free. From return number ``liveness_rounds`` on, it must stay absent
-    for that many rounds, and the delay doubles with each further return.
+    for that many rounds, and the delay doubles with each further return, up to ``MAX_DOUBLINGS`` times.
     """
     doublings = entry.returns + 1 - params.liveness_rounds
     if doublings < 0:

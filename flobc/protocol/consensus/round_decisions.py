@@ -272,6 +272,8 @@ def _update_norm_bounds(state: ChainState, body: Body) -> dict[int, int]:
     The new bound is the median norm of the round's updates times ``norm_factor_ppm``. It falls by at most half per
     block, and never to 0, which would mean "no bound". The median includes updates that exceeded the old bound.
     Otherwise a few fast trainers with tiny updates could exclude all others permanently.
+
+    The bound stays the same if updates are not scored alone, if the factor is 0, or if the round has no such norms.
     """
     core = state.core
     params = state.params
