@@ -202,7 +202,7 @@ def _describe_search(trials: Sequence[Comparison], findings: Sequence[Finding]) 
         for finding in findings
     ]
 
-    num_stopped = sum(bool(repetition.attacked.stopped) for repetition in trials)
+    num_stopped = sum(bool(trial.attacked.stopped) for trial in trials)
     return [
         "## The worst trials, repeated with other seeds\n",
         *build_table(titles, rows),
