@@ -474,7 +474,7 @@ class PerformanceSummary:
         """
         line = stratum.pooled
         # Winsorising moves the slope and the mean error, so these are not judged then. Another caution says so.
-        is_unwinsorised = not any(interval.is_winsorised for interval in line.measured)
+        is_unwinsorised = not any(performance.is_winsorised for performance in line.measured)
         shown_intervals: dict[MetricName, Interval] = {}
         for metric in _IDEAL_VALUES:
             if is_unwinsorised and (estimate := line.estimate(metric)):

@@ -745,9 +745,7 @@ def find_exposure(state: SiteState, board: Board, study: ProposedStudy, data: st
         data: The digest of the data set's present files, or an empty text if it is not known yet.
     """
     site_name = _get_name(state, study)
-    earlier_trainings = [
-        participation.proposed for participation in board.list_earlier(study) if site_name in participation.trainers
-    ]
+    earlier_trainings = [started.proposed for started in board.list_earlier(study) if site_name in started.trainers]
 
     def has_same_test_rows(earlier: ProposedStudy) -> bool:
         participation = state.find(earlier.id)

@@ -88,7 +88,7 @@ def describe_cohort(check: Check) -> CohortSummary:
         counts=counts,
         population=sha256(flow_sketches.sum(0).tobytes()).hexdigest(),
         criteria=figures.criteria,
-        sketches={name: encode_sketches(entry) for name, entry in shown_sketches.items()},
+        sketches={name: encode_sketches(sketches) for name, sketches in shown_sketches.items()},
         withheld=figures.withheld_parts,
         split_by=figures.split_by,
     )

@@ -566,7 +566,7 @@ class SiteService:
         if study.started is not None:
             return True
         start = build_start(study)
-        if isinstance(start, Stop):  # too few sites have consented
+        if isinstance(start, Stop):  # too few sites or validators have consented
             raise DataError(start.reason)
         return self._send(start, board, now_s)
 
