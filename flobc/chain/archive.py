@@ -312,7 +312,9 @@ class _Part(ChainReader):
             self._digests[height] = compute_header_digest(block.header) + compute_digest(block.body)
             self._certificates[height] = block.certificate
         elif self.first <= height < self._source.first:
-            raise TransientError(f"{self.name} has just deleted block {height}; run the same command again.", 0.0)
+            raise TransientError(
+                f"{self.name} has just deleted block {height}; run the same command again.", delay_s=0.0
+            )
         return block
 
     def payload(self, update: bytes) -> Payload | None:

@@ -21,7 +21,7 @@ _CPU_INFO = Path("/proc/cpuinfo")
 
 def describe_machine() -> str:
     """Return a description of this machine: processor, number of cores, system, and versions of numeric libraries."""
-    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 0
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else (os.cpu_count() or 0)
 
     versions = []
     for name in _PACKAGES + _PACKAGES_OF_TASKS:

@@ -134,7 +134,7 @@ class ModelHistory:
         """Store the first model if a validator has it. Return whether it is stored."""
         digest = self._genesis.initial_model
         # Only the first check reads the model, which finds damage.
-        is_stored = self._stores.models.has(digest) if self._checked_first else self._try_compute(digest) is not None
+        is_stored = self._stores.models.has(digest) if self._checked_first else (self._try_compute(digest) is not None)
         self._checked_first = is_stored or self._fetch_vector(digest)
         return self._checked_first
 

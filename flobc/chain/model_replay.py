@@ -84,23 +84,28 @@ class ModelReplay:
         self.proven_updates: list[bytes] = []
 
     def advance(self, block: Block) -> str | None:
-        """Recompute the result of the next block.
+        """Recompute the result of the next block, and make that block the parent of the next call.
+
+        A block is skipped if data that it needs is no longer stored. ``lacks_base`` then says whether that data is one
+        of the parent's vectors. In both cases, vectors that the block does not name are dropped from memory.
 
         Returns:
-            None if the block was recomputed, or else a clause that names the missing data.
+            None if the block was recomputed. If it was skipped, a text for a message that says which data is missing.
 
         Raises:
             VerificationError: A payload differs from what its trainer signed, or the recomputed result is not the one
                 in the block.
         """
-        self.lacks_base = False
-        missing = self._recompute(block)
+        self.lacks_base = False  # ``_recompute`` sets it if a vector of the parent is missing
+        skip_reason = self._recompute(block)
 
         self._parent = block.header
         if block.header.next_configuration is not None:
             self._params = block.header.next_configuration.params
+
+        # Keep only this block's vectors in memory, because the next block starts from them.
         self.vectors = {digest: self.vectors[digest] for digest in block.header.vectors if digest in self.vectors}
-        return missing
+        return skip_reason
 
     def _recompute(self, block: Block) -> str | None:
         """Aggregate a block's updates again and compare the result. Return None, or a clause on what is missing."""

@@ -20,7 +20,7 @@ from flobc.learning.task_api.train_settings import (
     list_train_settings,
 )
 from flobc.ports.ledger_client import LedgerPeer
-from flobc.ports.topics import Topic
+from flobc.ports.topics import LOG_KEY, Topic
 from flobc.protocol.configuration import Configuration, Plan
 from flobc.protocol.consensus.node_names import get_names, name_added_nodes
 from flobc.protocol.consensus.reconfiguration import count_approvals, list_unconfirmed, validate_plan
@@ -210,7 +210,7 @@ def send_approvals(log: Topic, state: ChainState, plan: Plan | None, validators:
         # ``state`` knows, so the number is the time in milliseconds instead of a count.
         number = max(time.time_ns() // 1_000_000, 1 if last_approval is None else last_approval.number + 1)
         approval = sign(Approve(state.chain, validator.public_key, number, plan), validator)
-        acknowledgements.append(log.append(b"", encode_record(approval)))
+        acknowledgements.append(log.append(LOG_KEY, encode_record(approval)))
 
     try:
         for acknowledgement in acknowledgements:

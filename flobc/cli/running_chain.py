@@ -71,7 +71,7 @@ class RunningChain:
         Raises:
             TransientError: If the chain does not have them in time.
         """
-        _, updates_name = get_topic_names(self.genesis)
+        updates_name = get_topic_names(self.genesis).updates
         with self._open_topic(updates_name) as updates, self.open_ledger() as ledger:
             return send_requests(self.genesis, ledger, updates, requests, is_accepted, timeout_s)
 
@@ -85,7 +85,7 @@ class RunningChain:
         Raises:
             TransientError: If Kafka does not answer.
         """
-        log_name, _ = get_topic_names(self.genesis)
+        log_name = get_topic_names(self.genesis).log
         return self._open_topic(log_name)
 
     def _open_topic(self, name: str) -> KafkaTopic:

@@ -42,7 +42,9 @@ class SiteLocation:
     @property
     def root(self) -> Path | None:
         """The site's directory, or None if it is on Kubernetes."""
-        return None if self.release.name else self.directory or Path.cwd()
+        if self.release.name:
+            return None
+        return self.directory or Path.cwd()
 
     def describe_options(self) -> str:
         """Return the options that name this site in another command, quoted for a shell."""
@@ -210,7 +212,9 @@ def ask_site(client: SiteClient, request: Request) -> Overview:
             if client.has_ended():
                 raise UsageError(f"The site {overview.name} has ended before it answered; {_START}")
             if time.monotonic() > until_s:
-                raise TransientError("The site does not answer; check it with flobc doctor and flobc study show.", 0.0)
+                raise TransientError(
+                    "The site does not answer; check it with flobc doctor and flobc study show.", delay_s=0.0
+                )
             time.sleep(_POLL_S)
             overview = read_overview(client)
     except BaseException:

@@ -166,22 +166,35 @@ def number(minimum: float = 0.0, maximum: float = math.inf, *, above: bool = Fal
 
 
 def decimal(places: int, minimum: int, maximum: int) -> ValueType:
-    """Return the kind for decimal numbers that are stored as whole numbers of 10^-``places``, from ``minimum``."""
+    """Return the type of a setting that is written as a decimal number and stored as a scaled integer.
+
+    Args:
+        places: The most digits after the point. The stored integer is the number times 10^``places``, so with 3 places
+            "0.25" is stored as 250.
+        minimum: The smallest allowed value, as a stored integer.
+        maximum: The largest allowed value, as a stored integer.
+    """
     scale = 10**places
 
     def parse(raw_text: str) -> int:
+        # The errors need no message, because the caller builds one from ``expected``.
         try:
-            value = Decimal(raw_text) * scale
+            scaled_value = Decimal(raw_text) * scale
         except InvalidOperation:
             raise ValueError from None
-        if not value.is_finite() or value != int(value) or not minimum <= value <= maximum:
+
+        is_whole = scaled_value.is_finite() and scaled_value == int(scaled_value)
+        if not is_whole or not minimum <= scaled_value <= maximum:
             raise ValueError
-        return int(value)
+        return int(scaled_value)
+
+    def show(scaled_value: int) -> str:
+        return f"{Decimal(scaled_value) / scale:f}"
 
     low = minimum / scale
     high = maximum / scale
     expected = f"a number from {low:g} to {high:g} with at most {places} decimals"
-    return ValueType("X", expected, parse, lambda value: f"{Decimal(value) / scale:f}", minimum=low, maximum=high)
+    return ValueType(metavar="X", expected=expected, parse=parse, show=show, minimum=low, maximum=high)
 
 
 _SYNONYMS = {

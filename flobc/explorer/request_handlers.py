@@ -212,19 +212,22 @@ class Pages:
         return Response(self._genesis, media_type="application/octet-stream", headers=headers)
 
     async def update(self, request: Request) -> Response:
-        """One update: its trainer, its votes and its outcome."""
-        row, block, proof = await self._find_update(request)
+        """Render the page of one update: its trainer, its votes and its outcome."""
+        update_row, block, proof = await self._find_update(request)
+
+        # A valid body has one header and one set of votes for each decision. But the explorer also shows blocks with a
+        # defect, in which they may be missing.
         body = block.body
         index = proof.inclusion.index
         return self._render_page(
             "update.html",
-            row=row,
+            row=update_row,
             block=block,
             decision=proof.decision,
             outcome=describe_outcome(proof.decision),
             header=body.headers[index] if index < len(body.headers) else None,
             votes=body.votes[index].votes if index < len(body.votes) else (),
-            defect=await run_in_threadpool(self._explorer.find_defect, block, row["height"]),
+            defect=await run_in_threadpool(self._explorer.find_defect, block, update_row["height"]),
         )
 
     async def update_bytes(self, request: Request) -> Response:

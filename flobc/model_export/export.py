@@ -358,17 +358,29 @@ def _build_manifest(
     task: Task | None,
     encoding: Mapping[str, Any] | None = None,
 ) -> dict[str, Any]:
-    """Return a model's manifest without its list of files. A task that knows its encoding overrides ``encoding``."""
+    """Return a model's manifest without its list of files.
+
+    Args:
+        reader: The chain that the model belongs to.
+        block: The model's block, or None for the initial model of the genesis.
+        task: The task that exports the model, or None if the model is exported without one.
+        encoding: How the model's inputs and outputs are encoded, as JSON data. If the task knows its own encoding, that
+            is used instead.
+    """
     # The light client has checked the block, so it knows all reconfigurations before it.
     reconfigurations = reader.light_client.reconfigurations
     if task is not None and has_capability(task, ExplainedTask):
         encoding = task.get_encoding()
 
+    # An exportable task writes the tensors itself. Without a task, the only tensor beyond the chain's is the encoding.
+    has_encoding = encoding is not None
+    holds_frozen_tensors = has_encoding if task is None else has_capability(task, ExportableTask)
+
     manifest: dict[str, Any] = {
         **describe_format(FORMAT),
         **describe_model(reader.genesis, None if block is None else block.certified_header, reconfigurations),
         "how_to_check": list(HOW_TO_CHECK),
-        "holds_frozen_tensors": encoding is not None if task is None else has_capability(task, ExportableTask),
+        "holds_frozen_tensors": holds_frozen_tensors,
     }
     if encoding is not None:
         manifest["encoding"] = dict(encoding)

@@ -20,7 +20,7 @@ from flobc.errors import FlobcError, TransientError
 from flobc.node.seeds import Durations
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import RecordLog
-from flobc.ports.topics import Entry
+from flobc.ports.topics import LOG_KEY, Entry
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import Step, take_record
 from flobc.protocol.messages import Join, Presence, Record, get_record_type, read_record
@@ -185,9 +185,8 @@ class SharedLog(LogFollower):
         self._remembers = remembers
         self._steps: dict[tuple[int, int], Step] = {}
         self._keys: deque[tuple[int, int]] = deque()
-        self._records_to_repeat: deque[bytes] = (
-            deque()
-        )  # the log's records after its last block, which a resumed run repeats
+        # The log's records after its last block, which a resumed run repeats.
+        self._records_to_repeat: deque[bytes] = deque()
 
     def publish(self, record: bytes) -> bool:
         """Append a record and return whether the state changed.
@@ -369,7 +368,7 @@ class LiveFollower(LogFollower):
         sent = _Sent(record)
         self._sent[subject] = sent
 
-        answer = self._log.append(b"", record)
+        answer = self._log.append(LOG_KEY, record)
         answer.add_done_callback(lambda future: self._on_answer(subject, sent, future))
         return False
 

@@ -121,9 +121,9 @@ class ValidatorNode:
         self._scorer = scorer
         self._seals = seals
         self._reading = reading
-        self._key = identity.public_key
+        self._public_key = identity.public_key
 
-        self._role = rules.build_role(self._state.genesis, self._key, seals.load(self._key))
+        self._role = rules.build_role(self._state.genesis, self._public_key, seals.load(self._public_key))
         self._masking_key = derive_masking_key(identity, environment.entropy)
         self._set_masking(MaskingRole(self._masking_key.public_key))
         self._oldest_kept_key_number = 0
@@ -131,8 +131,9 @@ class ValidatorNode:
             stored_keys = reading.keys.load()
             self._role = rules.on_reading_key(self._role, stored_keys[0].public_key if stored_keys else b"")
 
-        self._busy: set[tuple[object, ...]] = set()
-        self._running: Counter[str] = Counter()  # jobs by kind
+        # The keys of running jobs and timers, and of jobs that wait for a retry. None of these is started again.
+        self._busy_keys: set[tuple[object, ...]] = set()
+        self._num_running_by_kind: Counter[str] = Counter()
         self._stepped_role: rules.ValidatorRole | None = None
         self._stepped_state: ChainState | None = None
 
@@ -209,7 +210,7 @@ class ValidatorNode:
         self._stepped_role = role
         self._stepped_state = state
 
-        self._drop_old_keys(find_oldest_number(state, self._key))
+        self._drop_old_keys(find_oldest_number(state, self._public_key))
         if any(self._perform(duty) for duty in rules.get_first_duties(role, state)):
             return True
 
@@ -272,7 +273,7 @@ class ValidatorNode:
     def _score(self, duties: Iterator[ScoreUpdate]) -> None:
         """Start as many scoring jobs as the scorer accepts. Updates that arrive later form the next batch."""
         scorer = self._scorer
-        free_jobs = scorer.max_jobs - self._running["score"]
+        free_jobs = scorer.max_jobs - self._num_running_by_kind["score"]
         duties_to_start = list(itertools.islice(duties, free_jobs * scorer.batch_size))
         self._role.updates.start_scoring(duty.update for duty in duties_to_start)
 
@@ -305,13 +306,13 @@ class ValidatorNode:
             done: Called on the loop with the result of ``work``.
             failed: Called instead if the job lacks a model or a payload. By default, the job is tried again later.
         """
-        if key in self._busy:
+        if key in self._busy_keys:
             return
 
         kind = str(key[0])
         height_at_start = self._state.height
-        self._busy.add(key)
-        self._running[kind] += 1
+        self._busy_keys.add(key)
+        self._num_running_by_kind[kind] += 1
 
         def attempt() -> T | FlobcError:
             try:
@@ -320,7 +321,7 @@ class ValidatorNode:
                 return error
 
         def finish(result: T | FlobcError) -> None:
-            self._running[kind] -= 1
+            self._num_running_by_kind[kind] -= 1
             self._release(key)
             if not isinstance(result, FlobcError):
                 done(result)
@@ -337,7 +338,11 @@ class ValidatorNode:
             else:
                 failed()
 
-        virtual_ms = self._durations.draw(duration_ms, self._key.hex(), *key[:2])
+        # The simulated duration is drawn from labels: this validator, the job's kind, and the job's first value.
+        job_labels = key[:2]
+        virtual_ms = self._durations.draw(duration_ms, self._public_key.hex(), *job_labels)
+
+        # The clock is also the scheduler: it runs ``attempt`` on a worker, and then ``finish`` on the loop.
         self._clock.submit(kind, attempt, virtual_ms, finish)
 
     def wake(self) -> None:
@@ -347,9 +352,9 @@ class ValidatorNode:
     def _run_timer(self, duty: RunTimer) -> None:
         """Start the timer for one step of a round, unless it is running, and tell the role when it expires."""
         key = ("timer", duty.height, duty.step)
-        if key in self._busy:
+        if key in self._busy_keys:
             return
-        self._busy.add(key)
+        self._busy_keys.add(key)
 
         # Shortly before the deadline of the current step, ``_plan_votes`` sends all votes without waiting.
         if duty.step == self._state.core.step:
@@ -357,7 +362,7 @@ class ValidatorNode:
             self._closing = _ClosingPhase(duty.height, duty.step, self._clock.now_ms + duty.duration_ms - margin_ms)
 
         def expire() -> None:
-            self._busy.discard(key)
+            self._busy_keys.discard(key)
             self._role = rules.on_timer_expired(self._role, duty.height, duty.step)
 
         self._clock.call_later(duty.duration_ms, expire)
@@ -379,11 +384,11 @@ class ValidatorNode:
 
     def _delay_retry(self, key: tuple[object, ...]) -> None:
         """Mark a job as running for a while, so that it is not retried at once."""
-        self._busy.add(key)
+        self._busy_keys.add(key)
         self._clock.call_later(RETRY_MS, lambda: self._release(key))
 
     def _release(self, key: tuple[object, ...]) -> None:
-        self._busy.discard(key)
+        self._busy_keys.discard(key)
         self.wake()  # votes may have waited for this job
 
     def _on_measurement(self, height: int, number: int, measurement: Measurement) -> None:
@@ -395,7 +400,7 @@ class ValidatorNode:
         Each masked update carries one encrypted *box* for each validator, with that validator's shares (MASK-7).
         """
         headers = tuple(duty.masked.headers.values())
-        shares = build_seed_shares(duty, self._key, self._masking_key, self._scorer.read_boxes(headers))
+        shares = build_seed_shares(duty, self._public_key, self._masking_key, self._scorer.read_boxes(headers))
 
         for header, share in zip(headers, shares.items, strict=True):
             if not share:
@@ -448,7 +453,8 @@ class ValidatorNode:
                 logger.error("Cannot store a new reading key (%s), so it is not announced; free disk space.", error)
                 return None
 
-        if not isinstance(message, Signed) or message.sender != self._key:  # for example, its trainer has signed it
+        # The message may have another signer, for example a trainer.
+        if not isinstance(message, Signed) or message.sender != self._public_key:
             return message
 
         if isinstance(message, Endorsement):
@@ -466,7 +472,7 @@ class ValidatorNode:
         role = self._role
         state = self._state
         updates = role.updates
-        updates.compare(state, self._key)
+        updates.compare(state, self._public_key)
 
         if len(state.core.pending) >= self._num_pending + MAX_LIST_LENGTH:
             self._full_list_ms = self._clock.now_ms
@@ -475,7 +481,7 @@ class ValidatorNode:
         if not updates.unlogged or self._follower.is_waiting(VoteBatch):
             return _VotePlan(may_vote=False, lists=False)
 
-        more_votes_are_coming = self._running["score"] > 0 and len(updates.unlogged) < FEW_VOTES
+        more_votes_are_coming = self._num_running_by_kind["score"] > 0 and len(updates.unlogged) < FEW_VOTES
         delay_ms = self._follower.vote_delay_ms
         if delay_ms is None:  # all validators get the same updates at once
             return _VotePlan(may_vote=not more_votes_are_coming and rules.are_votes_due(role, state), lists=True)
@@ -487,7 +493,7 @@ class ValidatorNode:
             return _VotePlan(may_vote=True, lists=True)
 
         # When this validator's turn has come, it lists the updates that the others have not listed.
-        turn = rules.find_turn(state, self._key)
+        turn = rules.find_turn(state, self._public_key)
         has_first_turn = turn == 0
         if updates.unlisted:
             oldest_unlisted_ms = next(iter(updates.unlisted.values()))
@@ -514,8 +520,8 @@ class ValidatorNode:
             return True
 
         key = ("wake", time_ms)
-        if key not in self._busy:
-            self._busy.add(key)
+        if key not in self._busy_keys:
+            self._busy_keys.add(key)
             self._clock.call_later(left_ms, lambda: self._release(key))
         return False
 
@@ -527,7 +533,7 @@ class ValidatorNode:
         if self._reading is None:
             raise LocalProtocolError("PRIV-7", "a validator that stores reading keys", "one without a store")
 
-        announced_keys = self._state.core.reading_keys.get(self._key, ())
+        announced_keys = self._state.core.reading_keys.get(self._public_key, ())
         if announced_keys and announced_keys[-1].key not in {key.public_key for key in self._reading.keys.load()}:
             logger.warning(
                 "The private reading key %d is lost, so this validator cannot vote on updates that started from the "
@@ -546,9 +552,9 @@ class ValidatorNode:
         if reading_stores is None:
             return
 
-        oldest_unsettled_base = get_settled_before(state, self._key)
+        oldest_unsettled_base = get_settled_before(state, self._public_key)
         try:
-            reading_stores.drop_keys(find_oldest_number(state, self._key))
+            reading_stores.drop_keys(find_oldest_number(state, self._public_key))
             reading_stores.forget(
                 lambda trainer, base: base < oldest_unsettled_base and is_forgotten(state, trainer, base)
             )

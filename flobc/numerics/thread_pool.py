@@ -30,7 +30,7 @@ RANGES_PER_THREAD = 4
 
 def available_cores() -> int:
     """Return how many cores this process may use. More threads than its container's quota would only be throttled."""
-    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else (os.cpu_count() or 1)
     return min([cores, *list_core_limits()])
 
 

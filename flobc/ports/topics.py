@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from flobc.errors import LocalProtocolError
 from flobc.ports.stores import require_record
 from flobc.protocol.genesis import Genesis, get_chain_id
+
+LOG_KEY = b""
+"""The key of the log's records. It is empty, because the log has only one partition to select."""
 
 
 @dataclass(frozen=True)
@@ -144,7 +147,14 @@ def is_same_topic(known: bytes, actual: bytes) -> bool:
     return not known or not actual or known == actual
 
 
-def get_topic_names(genesis: Genesis) -> tuple[str, str]:
+class TopicNames(NamedTuple):
+    """The names of a chain's two topics."""
+
+    log: str
+    updates: str
+
+
+def get_topic_names(genesis: Genesis) -> TopicNames:
     """Return the names of the chain's two topics: the log and the updates."""
     chain = get_chain_id(genesis).hex()[:16]
-    return f"flobc.{chain}.log", f"flobc.{chain}.updates"
+    return TopicNames(log=f"flobc.{chain}.log", updates=f"flobc.{chain}.updates")

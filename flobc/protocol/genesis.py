@@ -364,6 +364,7 @@ def validate_admission(params: ChainParams, num_trainers: int) -> None:
     if admission.operator is not None:
         _validate_key("operator", admission.operator, "genesis")
 
+    # Joint scoring and plug-in scoring judge all updates of a round together, in a phase of their own (JOINT-1).
     if params.scoring.has_phase and admission.max_trainers > MAX_JOINT_TRAINERS:
         raise UsageError(
             f"Joint scoring works for at most {MAX_JOINT_TRAINERS} trainers, but max_trainers is "

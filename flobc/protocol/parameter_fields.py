@@ -114,8 +114,9 @@ class Declaration:
 
         # The default of ``maximum`` is for integers only.
         maximum = sys.float_info.max if value_type is float else self.maximum
-        reaches_minimum = value > self.minimum if self.above else value >= self.minimum
-        return reaches_minimum and value <= maximum
+        if self.above:
+            return self.minimum < value <= maximum
+        return self.minimum <= value <= maximum
 
 
 def declare(default: Any, description: str, *, notes: Mapping[str, Any] | None = None, **declared: Any) -> Any:

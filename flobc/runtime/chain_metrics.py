@@ -388,9 +388,8 @@ class ChainMetrics:
         self._description_key: tuple[int, int] | None = None
         self._validator_names: dict[bytes, str] = {}
         self._trust_gauges = TrustGauges(meter, self._validator_names)
-        self._heard_by_round: deque[set[bytes]] = deque(
-            [set()], maxlen=HEARD_ROUNDS
-        )  # the validators of each recent round
+        # The validators that were heard in each recent round.
+        self._heard_by_round: deque[set[bytes]] = deque([set()], maxlen=HEARD_ROUNDS)
         self._stage_started_s: float | None = None
         self._last_block_s: float | None = None
 

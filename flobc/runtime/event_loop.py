@@ -209,7 +209,7 @@ def open_log(settings: KafkaSettings, genesis: Genesis, loop: EventLoop) -> Topi
     Raises:
         UsageError: If Kafka refuses this service, or the topic has another configuration.
     """
-    name, _ = get_topic_names(genesis)
+    name = get_topic_names(genesis).log
     return _open_topic(settings, name, loop, partitions=1, retention_s=None)
 
 
@@ -228,7 +228,7 @@ def open_updates(settings: KafkaSettings, genesis: Genesis, loop: EventLoop, *, 
     Raises:
         UsageError: If Kafka refuses this service, or the topic has another configuration.
     """
-    _, name = get_topic_names(genesis)
+    name = get_topic_names(genesis).updates
     window_s = None if keep_updates else compute_updates_window_s(genesis.params.sync)
     return _open_topic(settings, name, loop, partitions=UPDATE_PARTITIONS, retention_s=window_s)
 

@@ -175,19 +175,25 @@ class ParticipationMonitor:
     def _report(self, cause: str) -> None:
         self._health_issues.report(self._name, cause)
 
-    def _take_name(self, name: str) -> None:
+    def _take_name(self, assigned_name: str) -> None:
         """Use the name that the chain has given, and say so if the trainer asked for another one (CHAIN-51)."""
-        if name == self._name:
+        requested_name = self._name
+        if assigned_name == requested_name:
             return
 
-        reason = "its key had this name before"
-        if get_asked_name(name) == self._name:
+        if get_asked_name(assigned_name) == requested_name:  # the chain has only added a number
             reason = "another key had that name first, or it joined without an invitation"
+        else:
+            reason = "its key had this name before"
         logger.warning(
-            "asked for the name %s, but the chain calls this trainer %s, because %s", self._name, name, reason
+            "asked for the name %s, but the chain calls this trainer %s, because %s",
+            requested_name,
+            assigned_name,
+            reason,
         )
-        self._health_issues.clear(self._name)
-        self._name = name
+
+        self._health_issues.clear(requested_name)
+        self._name = assigned_name
 
     def _explain_refusal(self, span: int, *, is_decided: bool, is_cancelled: bool) -> None:
         """Report why none of the trainer's published updates was accepted in the last ``span`` blocks.

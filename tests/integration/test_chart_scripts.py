@@ -45,7 +45,7 @@ def chain(tmp_path: Path) -> tuple[Path, str]:
     """A folder with a chain's genesis, and the name of its log."""
     genesis = prepare_chain(make_settings(task="synthetic"), get_task("synthetic")).genesis
     (tmp_path / "genesis").write_bytes(encode(genesis))
-    return tmp_path, get_topic_names(genesis)[0]
+    return tmp_path, get_topic_names(genesis).log
 
 
 @pytest.mark.slow

@@ -220,7 +220,7 @@ def test_a_flood_of_headers_stops_no_other_trainer(system: FaultySystem, is_sign
     start_s = time.monotonic()
     count = inject(
         system.plan.kafka,
-        get_topic_names(system.genesis)[1],
+        get_topic_names(system.genesis).updates,
         build_flood(real, FLOOD_HEADERS, identity, height),
         real.trainer,
     )

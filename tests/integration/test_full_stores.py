@@ -97,7 +97,7 @@ def test_blocks_take_the_space_that_the_sizing_page_says(volumes: Volumes) -> No
         with closing(open_client(KafkaAdminClient, KafkaSettings(system.plan.kafka))) as admin:
             (directory,) = admin.describe_log_dirs()[0]["log_dirs"]
         topics = {topic["name"]: topic["partitions"] for topic in directory["topics"]}
-        (log,) = topics[get_topic_names(load_genesis(system.root))[0]]
+        (log,) = topics[get_topic_names(load_genesis(system.root)).log]
         with system.open_redis() as redis:
             # Not the server's total, which includes models and steps that come and go.
             keys = [key for kind in ("block", "body", "state") for key in redis.call("KEYS", f"*:{kind}:*")]

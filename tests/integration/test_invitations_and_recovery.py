@@ -127,7 +127,7 @@ def test_an_invited_trainer_joins_a_running_chain_and_its_update_is_accepted(
 def test_trainers_join_until_the_invitation_is_used_up(system: WholeSystem, invitation: Path) -> None:
     genesis = load_genesis(system.root)
     invited = load_invitation(invitation, genesis)
-    updates = KafkaTopic(find_kafka(system.plan.kafka, "join"), get_topic_names(genesis)[1])
+    updates = KafkaTopic(find_kafka(system.plan.kafka, "join"), get_topic_names(genesis).updates)
     with system.moving(), updates, closing(LedgerClient(system.plan.ledgers)) as ledger:
         for number in range(MAX_JOINS):
             join = build_join(genesis, create_key_file(system.root.parent / f"asks-{number}"), "joiner", invited)

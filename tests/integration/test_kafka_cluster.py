@@ -46,7 +46,7 @@ def wait_for_doctor(settings: KafkaSettings, name: str, level: str, words: str) 
 
 def test_the_log_has_three_copies_and_survives_the_loss_of_each_broker(cluster: KafkaCluster) -> None:
     genesis = build_genesis()
-    name, _ = get_topic_names(genesis)
+    name = get_topic_names(genesis).log
     settings = KafkaSettings(cluster.address)
     keep_trying(lambda: ensure_topic(settings, name, 1, None))
     wait_for_doctor(settings, name, "ok", "3, all in sync; a write needs 2")

@@ -83,7 +83,7 @@ def test_a_chain_outlives_its_tokens_and_their_server_s_outage(servers: ManagedS
         assert system.list_service_ids() == services
 
     assert not any(secret in log.read_text() for log in logs for secret in (servers.client_secret, "eyJ"))
-    log = servers.topic_prefix + get_topic_names(genesis)[0]
+    log = servers.topic_prefix + get_topic_names(genesis).log
     with servers.open_admin() as admin:
         configs = admin.describe_configs([ConfigResource("topic", log)], config_filter="all")["topic"][log]
     assert configs["segment.bytes"]["value"] == str(64 << 20)

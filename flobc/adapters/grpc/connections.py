@@ -176,7 +176,7 @@ class Failures:
             return self._wrong_answer
         addresses = ", ".join(self._unreachable)
         return TransientError(
-            f"Cannot get {self._what}: no server reachable at {addresses}; is one running there?", 1.0
+            f"Cannot get {self._what}: no server reachable at {addresses}; is one running there?", delay_s=1.0
         )
 
 

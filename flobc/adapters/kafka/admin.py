@@ -369,9 +369,8 @@ def _check_settings(
     """Check an existing topic's number of partitions, unless ``partitions`` is None, and its required settings."""
     topic = settings.get_topic(name)
     actual_partitions = _count_partitions(admin, topic)
-    if (
-        actual_partitions == 0
-    ):  # each request may go to another broker, and they learn of a new topic at different times
+    if actual_partitions == 0:
+        # Each request may go to another broker, and brokers learn of a new topic at different times.
         raise TransientError(
             f"A Kafka broker at {settings.address} does not know {topic} yet; trying again.", _MISSING_TOPIC_DELAY_S
         )

@@ -60,7 +60,9 @@ class StoredTopic:
         folders = {path.name.removeprefix(f"{name}-"): path for path in directory.glob(f"{name}-*")}
         has_consecutive_partitions = set(folders) == set(map(str, range(len(folders))))
         if not folders or not has_consecutive_partitions:
-            raise TransientError(f"Kafka's files in {directory} have no topic {name}; start the system again.", 0)
+            raise TransientError(
+                f"Kafka's files in {directory} have no topic {name}; start the system again.", delay_s=0
+            )
         self._folders = [folders[str(number)] for number in range(len(folders))]
 
         try:

@@ -220,7 +220,15 @@ class KafkaTopic:
         return entries
 
     def _check_silence(self) -> None:
-        """Find out why a poll returned nothing. The library does not tell an empty topic from an unreachable Kafka."""
+        """Find out why a poll returned nothing, and open another consumer if this one is stuck.
+
+        The library does not tell an empty topic from an unreachable Kafka, so after a long silence this asks Kafka.
+
+        Raises:
+            TransientError: If Kafka does not answer.
+            LogLostError: If the topic was deleted, unless it is one that may lose records.
+            FlobcError: If a second consumer is stuck too.
+        """
         if self._is_receiving:
             self._note_sign_of_life()
             self._adapt_to_link()
@@ -228,10 +236,12 @@ class KafkaTopic:
             self._note_sign_of_life()
         elif time.monotonic() - self._last_contact_s > _SILENCE_S:
             try:
-                self._replace_stuck_consumer()
+                self._probe_for_unread_records()
             except TransientError:
+                # A deleted topic fails in the same way as one that has no leader for a moment. Retrying would not bring
+                # it back, so check that the topic still exists.
                 if not self._is_lossy:
-                    self.require_unchanged()  # a deleted topic looks like one without a leader
+                    self.require_unchanged()
                 raise
 
     def _note_sign_of_life(self) -> None:
@@ -366,8 +376,10 @@ class KafkaTopic:
         with contextlib.suppress(Exception):  # it may be broken, and is no longer needed
             old_consumer.close(autocommit=False, timeout_ms=_CLOSE_MS)
 
-    def _replace_stuck_consumer(self) -> None:
-        """Replace a consumer that has received nothing for two request timeouts, although there are unread records.
+    def _probe_for_unread_records(self) -> None:
+        """Ask Kafka whether there are unread records, and replace a consumer that does not receive them.
+
+        The consumer is replaced when such records have waited for two request timeouts.
 
         Raises:
             FlobcError: If a second consumer receives nothing either. Some faults of the library affect the whole

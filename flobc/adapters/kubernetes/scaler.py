@@ -286,7 +286,7 @@ class PodMeter:
         try:
             summary = json.loads(answer.data)
         except ValueError as error:
-            raise TransientError(f"The kubelet of {node} returned an invalid usage summary.", 1.0) from error
+            raise TransientError(f"The kubelet of {node} returned an invalid usage summary.", delay_s=1.0) from error
         return dict(summary)
 
     def _read_cores(self, node: str) -> int:

@@ -24,7 +24,7 @@ def read_metric(address: str, name: str) -> float:
         for sample in family.samples:
             if sample.name == name:
                 return float(sample.value)
-    raise TransientError(f"The service at {address} does not export {name}; upgrade it.", 1.0)
+    raise TransientError(f"The service at {address} does not export {name}; upgrade it.", delay_s=1.0)
 
 
 def send_request(address: str, method: str, path: str) -> str:
@@ -46,4 +46,6 @@ def send_request(address: str, method: str, path: str) -> str:
                 raise HTTPException(f"status {answer.status}")
             return answer.read().decode()
     except (OSError, HTTPException) as error:
-        raise TransientError(f"The metrics port {address} failed ({error}); see the service's log.", 1.0) from error
+        raise TransientError(
+            f"The metrics port {address} failed ({error}); see the service's log.", delay_s=1.0
+        ) from error

@@ -49,6 +49,9 @@ _APPENDED = 1
 _BEHIND = 0
 _BODY_LOST = -1
 
+# Stores a block's entry and moves the head, if the head is still the block's parent and the body is stored.
+# KEYS: 1 the head, 2 the block's entry, 3 the hash that lists the complete bodies.
+# ARGV: 1 the genesis's head, 2 the parent's head, 3 the new head, 4 the entry with its checksum, 5 the body's name.
 _APPEND = f"""
 local head = redis.call('GET', KEYS[1]) or ARGV[1]
 if head ~= ARGV[2] then return {_BEHIND} end
@@ -58,12 +61,19 @@ redis.call('SET', KEYS[1], ARGV[3])
 return {_APPENDED}
 """
 
+# Deletes a block's entry if it is the oldest one, and returns 1 if it did.
+# KEYS: 1 the oldest block's height, 2 the block's entry.
+# ARGV: 1 the block's height, 2 the next height.
 _DROP = """
 if (redis.call('GET', KEYS[1]) or '1') ~= ARGV[1] then return 0 end
 redis.call('UNLINK', KEYS[2]) -- first, because a full server refuses SET unless the script has already freed something
 redis.call('SET', KEYS[1], ARGV[2])
 return 1
 """
+
+# Moves the head over a gap, unless another replica has moved it, and returns 1 if it did.
+# KEYS: 1 the head, 2 the oldest block's height.
+# ARGV: 1 the genesis's head, 2 the expected head, 3 the new head, 4 the height after the new head.
 _BEGIN = """
 local head = redis.call('GET', KEYS[1]) or ARGV[1]
 if head ~= ARGV[2] then return 0 end
@@ -78,7 +88,7 @@ class _Entry:
     """A block without its body, with the SHA-256 of the encoded body."""
 
     block: Block
-    body: Digest
+    body: Digest  # the body's digest; the body itself is stored separately
 
 
 MAX_DIGITS = 20
@@ -93,7 +103,7 @@ class RedisBlocks:
 
     def __init__(self, client: RedisClient, genesis_header_digest: bytes) -> None:
         self._client = client
-        self._genesis = _name_head(0, genesis_header_digest)
+        self._genesis_head = _format_head(0, genesis_header_digest)
         self._bodies = PagedValues(client, "body", PAGE_BYTES)
         self._append = client.prepare(_APPEND)
         self._drop = client.prepare(_DROP)
@@ -102,24 +112,31 @@ class RedisBlocks:
     def append(self, block: Block) -> bool:
         """Append the block if the newest block is its parent.
 
+        Returns:
+            True if this call stored the block, and False if the newest stored block is not its parent.
+
         Raises:
-            TransientError: Also if the server's answer was lost. The block may then be stored or not.
+            TransientError: If Redis is unreachable, or has lost the block's body or its answer. After a lost answer,
+                the block may be stored or not.
         """
-        parent_head = _name_head(block.height - 1, block.header.parent)
+        parent_head = _format_head(block.height - 1, block.header.parent)
         if self._read_head() != parent_head.encode():
             return False
 
         # The body comes first, so that the head never refers to a block that is not complete.
         body = encode(block.body)
-        entry = _Entry(dataclasses.replace(block, body=EMPTY_BODY), sha256(body).digest())
-        body_name = _name_body(block.height, entry.body)
+        body_digest = sha256(body).digest()
+        entry = _Entry(dataclasses.replace(block, body=EMPTY_BODY), body_digest)
+        body_name = _format_body_name(block.height, body_digest)
         self._bodies.put(body_name, body)
 
         # The script compares the head again, because another replica may have moved it meanwhile.
-        data = encode(entry)
-        new_head = _name_head(block.height, compute_header_digest(block.header))
-        keys = [self._client.key("head"), self._get_key(block.height), self._bodies.held]
-        outcome = self._append(keys, [self._genesis, parent_head, new_head, sha256(data).digest() + data, body_name])
+        encoded_entry = encode(entry)
+        entry_with_checksum = sha256(encoded_entry).digest() + encoded_entry
+        new_head = _format_head(block.height, compute_header_digest(block.header))
+        complete_bodies_key = self._bodies.held
+        keys = [self._client.key("head"), self._get_key(block.height), complete_bodies_key]
+        outcome = self._append(keys, [self._genesis_head, parent_head, new_head, entry_with_checksum, body_name])
 
         if outcome == _BODY_LOST:
             raise TransientError(
@@ -128,7 +145,7 @@ class RedisBlocks:
                 RETRY_DELAY_S,
             )
         if outcome == _BEHIND:
-            self._forget_unused_body(block.height, entry.body)
+            self._forget_unused_body(block.height, body_digest)
         return bool(outcome == _APPENDED)
 
     def get(self, height: int) -> Block | None:
@@ -141,7 +158,7 @@ class RedisBlocks:
         if entry is None:
             return None
 
-        data = self._bodies.get(_name_body(height, entry.body))
+        data = self._bodies.get(_format_body_name(height, entry.body))
         if data is None:
             raise self._build_damage_error(height, "its body is missing")
         if sha256(data).digest() != entry.body:
@@ -175,7 +192,7 @@ class RedisBlocks:
 
         is_dropped = self._drop([self._client.key("first"), self._get_key(height)], [height, height + 1])
         if is_dropped and entry is not None:
-            self._bodies.forget(_name_body(height, entry.body))
+            self._bodies.forget(_format_body_name(height, entry.body))
 
     def begin(self, parent: Header) -> None:
         """Make the store continue after the block with the header ``parent``, and delete all stored blocks.
@@ -191,15 +208,15 @@ class RedisBlocks:
             self.drop(old_height)
 
         keys = [self._client.key("head"), self._client.key("first")]
-        new_head = _name_head(parent.height, compute_header_digest(parent))
-        self._begin(keys, [self._genesis, head, new_head, parent.height + 1])
+        new_head = _format_head(parent.height, compute_header_digest(parent))
+        self._begin(keys, [self._genesis_head, head, new_head, parent.height + 1])
 
     def _read_head(self) -> bytes:
         head: bytes | None = self._client.call("GET", self._client.key("head"))
-        return head or self._genesis.encode()
+        return head or self._genesis_head.encode()
 
     def _parse_height(self, head: bytes | None) -> int:
-        number, _, digest = (self._genesis.encode() if head is None else head).partition(b" ")
+        number, _, digest = (self._genesis_head.encode() if head is None else head).partition(b" ")
         if not number.isdigit() or len(number) > MAX_DIGITS or len(digest) != 64:
             raise DataError(
                 f"The chain's head in Redis at {self._client.address} is damaged; rebuild the store from the log."
@@ -241,7 +258,7 @@ class RedisBlocks:
         """
         entry = self._read_entry(height)
         if entry is not None and entry.body != digest:
-            self._bodies.forget(_name_body(height, digest))
+            self._bodies.forget(_format_body_name(height, digest))
 
     def _build_damage_error(self, height: int, why: str) -> DataError:
         return DataError(
@@ -249,11 +266,11 @@ class RedisBlocks:
         )
 
 
-def _name_head(height: int, digest: bytes) -> str:
+def _format_head(height: int, digest: bytes) -> str:
     return f"{height} {digest.hex()}"
 
 
-def _name_body(height: int, digest: bytes) -> str:
+def _format_body_name(height: int, digest: bytes) -> str:
     return f"{height}:{digest.hex()}"
 
 

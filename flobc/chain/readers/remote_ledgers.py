@@ -95,10 +95,13 @@ class LedgerReader(ChainReader):
         """
         block = self._read_ahead(height)
         if block is None and self.first <= height <= self.height:
+            # The block should exist. Ledgers that delete old blocks offer a checkpoint from which to read instead, so a
+            # checkpoint above this height means that the block has been deleted.
             checkpoint = self._ledger.get_checkpoint()
             if checkpoint is not None and checkpoint.height > height:
                 raise TransientError(
-                    f"The ledgers at {self.name} have just deleted block {height}; run the same command again.", 0.0
+                    f"The ledgers at {self.name} have just deleted block {height}; run the same command again.",
+                    delay_s=0.0,
                 )
         return block
 
@@ -327,7 +330,7 @@ def open_kafka_log(
             checkpoint.
         DataError: The log's beginning was deleted, and there is no checkpoint from which to read the rest.
     """
-    topic = KafkaTopic(settings, get_topic_names(genesis)[0])
+    topic = KafkaTopic(settings, get_topic_names(genesis).log)
     try:
         # The log has only partition 0. Its first offset is above 0 if old records were deleted.
         start_offset = topic.starts().get(0, 0)
@@ -337,7 +340,7 @@ def open_kafka_log(
         if checkpoint is not None and checkpoint.offset < start_offset:
             raise TransientError(
                 f"Records of the log at {settings.address} were deleted while it was read; run the same command again.",
-                0.0,
+                delay_s=0.0,
             )
         if start_offset and checkpoint is None:
             raise DataError(
@@ -389,7 +392,9 @@ class RemoteReader(LedgerReader):
     ) -> None:
         super().__init__(addresses, tls, genesis)
         quick = replace(kafka, fetch_wait_s=0.01)  # a seek waits for the fetch that is under way
-        self._topic_payloads = TopicPayloads(lambda: KafkaTopic(quick, get_topic_names(self.genesis)[1], is_lossy=True))
+        self._topic_payloads = TopicPayloads(
+            lambda: KafkaTopic(quick, get_topic_names(self.genesis).updates, is_lossy=True)
+        )
         self._kafka = kafka
         self._log_id: bytes | None = None
 
@@ -397,7 +402,7 @@ class RemoteReader(LedgerReader):
         return RemoteReader(self._addresses, self._tls, self._kafka)
 
     def _open_log(self) -> KafkaTopic:
-        return KafkaTopic(self._kafka, get_topic_names(self.genesis)[0])
+        return KafkaTopic(self._kafka, get_topic_names(self.genesis).log)
 
     def get_log_id(self) -> bytes:
         """Return the id of the log's topic."""
@@ -434,7 +439,7 @@ class RemoteReader(LedgerReader):
                 raise
             raise TransientError(
                 f"The ledgers at {self.name} have just deleted the oldest records; run the same command again.",
-                0.0,
+                delay_s=0.0,
             ) from error
         finally:
             topic.close(0)

@@ -54,7 +54,7 @@ class OfflineReader(ChainReader):
     def __init__(self, root: Path) -> None:
         genesis = require_usable(load_genesis(root), str(root))
         self._root = root
-        log = _open_topic(root, get_topic_names(genesis)[0])
+        log = _open_topic(root, get_topic_names(genesis).log)
         self._start = log.starts()[0]
         self._end = log.ends()[0]
         self._log_id = log.topic_id
@@ -67,10 +67,10 @@ class OfflineReader(ChainReader):
 
         self.keys = load_validator_keys(root)
         self.secrets = open_secrets(root, self.genesis)
-        self._topic_payloads = TopicPayloads(lambda: _open_topic(root, get_topic_names(self.genesis)[1]))
+        self._topic_payloads = TopicPayloads(lambda: _open_topic(root, get_topic_names(self.genesis).updates))
 
     def _open_log(self) -> StoredTopic:
-        return _open_topic(self._root, get_topic_names(self.genesis)[0])
+        return _open_topic(self._root, get_topic_names(self.genesis).log)
 
     def _require_sealed(self) -> None:
         """Check that the log has every block that a validator of this system saw."""
@@ -158,7 +158,7 @@ def _replay_log(root: Path, log_id: bytes, start: int, end: int) -> _ReplayedCha
     genesis = require_usable(load_genesis(root), str(root))
     checkpoint = _load_checkpoint(root, log_id, start) if start else None
     first_offset = 0 if checkpoint is None else checkpoint.offset
-    records = read_topic(_open_topic(root, get_topic_names(genesis)[0]), first_offset, end)
+    records = read_topic(_open_topic(root, get_topic_names(genesis).log), first_offset, end)
     state = build_start_state(genesis, checkpoint)
 
     # A header commits to the state at which its round closed, not to the one at which it was certified.

@@ -185,7 +185,7 @@ def wait_for_block(location: ChainLocation, height: int | None, wait_s: float, c
             current_height = reader.height
         if current_height < wanted_height:
             raise TransientError(
-                f"the chain is at block {current_height}; wait longer, or check it with flobc doctor.", 0.0
+                f"the chain is at block {current_height}; wait longer, or check it with flobc doctor.", delay_s=0.0
             )
 
     wait_until(require_block, f"block {wanted_height}", wait_s)

@@ -129,7 +129,7 @@ def _convert(arrow: Any, part: str, table: Any) -> ArrowTable:
         column = table.column(name)
         if name in images:
             values = column.to_pylist()
-            columns[name] = [None if value is None else value["bytes"] or b"" for value in values]
+            columns[name] = [None if value is None else (value["bytes"] or b"") for value in values]
         elif features[name].get("_type") == "ClassLabel":
             names = features[name]["names"]
             values = column.to_pylist()

@@ -295,22 +295,25 @@ def _assign_dirichlet(
 
     With ``capped-dirichlet``, a party gets no further classes once it has its share of all examples.
     """
-    pieces: list[list[Indices]] = [[] for _ in range(parties)]
+    pieces_by_party: list[list[Indices]] = [[] for _ in range(parties)]
     cap = sum(map(len, classes)) / parties if scheme.name == "capped-dirichlet" else np.inf
-    party_sizes = np.zeros(parties, dtype=np.int64)
+    total_counts = np.zeros(parties, dtype=np.int64)  # each party's examples of all classes so far
 
     for class_indices in classes:
-        members = rng.permutation(class_indices)
-        # Renormalised shares of some parties are again a symmetric Dirichlet draw, so draw only for those with room.
-        has_room = party_sizes < cap
-        sizes = np.zeros(parties, dtype=np.int64)
-        sizes[has_room] = _apportion(len(members), _draw_shares(int(has_room.sum()), scheme.parameter, rng))
-        party_sizes += sizes
+        shuffled_indices = rng.permutation(class_indices)
 
-        for party, piece in enumerate(np.split(members, np.cumsum(sizes)[:-1])):
-            pieces[party].append(piece)
+        # Shares are drawn only for the parties below the cap. This has the same distribution as drawing for all
+        # parties, dropping the shares of the full ones, and scaling the rest to a sum of 1.
+        has_room = total_counts < cap
+        shares = _draw_shares(int(has_room.sum()), scheme.parameter, rng)
+        class_counts = np.zeros(parties, dtype=np.int64)  # each party's examples of this class
+        class_counts[has_room] = _apportion(len(shuffled_indices), shares)
+        total_counts += class_counts
 
-    return [np.concatenate(piece) for piece in pieces]
+        for party, piece in enumerate(np.split(shuffled_indices, np.cumsum(class_counts)[:-1])):
+            pieces_by_party[party].append(piece)
+
+    return [np.concatenate(party_pieces) for party_pieces in pieces_by_party]
 
 
 def _assign_labels(members: list[Indices], parties: int, per_party: int, rng: np.random.Generator) -> list[Indices]:

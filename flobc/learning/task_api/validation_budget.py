@@ -96,15 +96,15 @@ def choose_sample(examples: Examples, count: int, seed: int = 0) -> Indices:
         count: The size of the sample, before missing classes are added.
         seed: Decides which examples of a class are taken.
     """
-    has_single_labels = (
-        examples.has_single_labels() if isinstance(examples, DatasetExamples) else examples.labels[0].size == 1
-    )
+    if isinstance(examples, DatasetExamples):
+        has_single_labels = examples.has_single_labels()
+    else:
+        has_single_labels = examples.labels[0].size == 1
     labels = examples.labels.ravel() if has_single_labels else np.zeros(len(examples))
 
     # Sort by label, cut into ``count`` equal parts, and take the middle of each.
-    shuffled_rows = np.random.RandomState(seed % 2**32).permutation(
-        len(labels)
-    )  # a file may be sorted by site or by time
+    # The rows are shuffled first, because a file may be sorted by site or by time.
+    shuffled_rows = np.random.RandomState(seed % 2**32).permutation(len(labels))
     rows_by_label = shuffled_rows[np.argsort(labels[shuffled_rows], kind="stable")]
     middles = (2 * np.arange(count) + 1) * len(labels) // (2 * count)
     rows = rows_by_label[middles]

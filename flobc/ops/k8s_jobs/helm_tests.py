@@ -38,7 +38,7 @@ def try_servers(arguments: Sequence[str]) -> None:
     if "--write" in arguments:
         wait_until(lambda: _write_to_kafka(kafka), "Kafka", READY_S)
     else:
-        wait_until(lambda: _read_log(kafka, get_topic_names(genesis)[0]), "Kafka", READY_S)
+        wait_until(lambda: _read_log(kafka, get_topic_names(genesis).log), "Kafka", READY_S)
     print(f"Kafka at {settings.kafka} answers")
 
     if settings.redis:

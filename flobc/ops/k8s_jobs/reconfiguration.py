@@ -160,7 +160,7 @@ class _Upgrade:
         options_text = " ".join(self.options)
         keys, new_key_files = _load_keys(self.client, _count_validators(options_text), folder)
 
-        with KafkaTopic(find_kafka(os.environ["FLOBC_KAFKA"], "reconfigure"), get_topic_names(genesis)[0]) as log:
+        with KafkaTopic(find_kafka(os.environ["FLOBC_KAFKA"], "reconfigure"), get_topic_names(genesis).log) as log:
             if NEXT_PLAN in self.annotations:
                 timeout_s = math.inf if self.deletes_pods else SETTLE_S
                 state = _withdraw(genesis, self.ledger, log, state, list(keys.values()), timeout_s)

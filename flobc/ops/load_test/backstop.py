@@ -124,7 +124,7 @@ class LocalBackstop:
 
     def _set(self, max_regression_ppm: int) -> None:
         """Propose and approve plans until the chain has this ``max_regression``. Do nothing if it already has."""
-        log_name, _ = get_topic_names(self._genesis)
+        log_name = get_topic_names(self._genesis).log
         log = KafkaTopic(KafkaSettings(self._system.kafka, "reconfigure"), log_name)
         with log, closing(LedgerClient(self._system.ledgers)) as ledger:
             state = read_certified_state(self._genesis, ledger)

@@ -125,7 +125,7 @@ class BlockVerifier:
     def _fetch(self, height: int) -> Block:
         block = self._ledger.get_block(height)
         if block is None:
-            raise TransientError(f"No ledger has block {height}; see the ledgers' logs.", 1.0)
+            raise TransientError(f"No ledger has block {height}; see the ledgers' logs.", delay_s=1.0)
         return block
 
     def _verify(self, block: Block) -> None:

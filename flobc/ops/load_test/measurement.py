@@ -226,7 +226,7 @@ def open_step_runner(
 
         delivery = None
         if system.kafka is not None:
-            _, updates_name = get_topic_names(genesis)
+            updates_name = get_topic_names(genesis).updates
             topic = KafkaTopic(system.kafka, updates_name)
             delivery = stack.enter_context(DeliveryCheck(topic, lambda: arrivals.height, from_start=system.is_new))
 

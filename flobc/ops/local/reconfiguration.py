@@ -49,7 +49,7 @@ def set_validators(root: Path, count: int, timeout_s: float, say: Say) -> None:
 
     system = load_plan(root)
     keys = [load_key_file(path) for path in sorted((root / "nodes").glob("validator-*/key"))]
-    log_name, _ = get_topic_names(genesis)
+    log_name = get_topic_names(genesis).log
     log = KafkaTopic(KafkaSettings(system.kafka, "reconfigure"), log_name)
     with log, closing(LedgerClient(system.ledgers)) as ledger:
         while (plan := approve_validators(genesis, ledger, log, names_by_key, keys)) is not None:

@@ -442,7 +442,7 @@ def measure_notices(
     mistaken_keys = {site.trainer for site in sites if site.name == getattr(task, "mistaken_site", None)}
     return {
         "warned": bool(notices),
-        "mistake_found": mistaken_keys <= conspicuous_keys if mistaken_keys else None,
+        "mistake_found": (mistaken_keys <= conspicuous_keys) if mistaken_keys else None,
         "healthy_named": bool(conspicuous_keys - mistaken_keys - attackers),
     }
 

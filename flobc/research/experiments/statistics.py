@@ -225,7 +225,9 @@ def _check_bound(claim: Claim, estimates: dict[str, Estimate]) -> tuple[list[Out
     bound = (claim.at_most if is_upper else claim.at_least) or 0.0
 
     def is_within_bound(value: float) -> bool:
-        return value <= bound if is_upper else value >= bound
+        if is_upper:
+            return value <= bound
+        return value >= bound
 
     outcomes = {name: _judge(estimate, is_within_bound) for name, estimate in estimates.items()}
 

@@ -17,6 +17,7 @@ from flobc.learning.task_api.model_spec import build_step_coding
 from flobc.node.chain_followers import Appender, Environment, LiveFollower
 from flobc.node.validator import ValidatorNode
 from flobc.ports.scorer import Scorer
+from flobc.ports.topics import LOG_KEY
 from flobc.protocol.configuration import Configuration, Plan
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import Identity
@@ -266,7 +267,7 @@ class FaultyEngine(SimulationEngine):
 
         def relay() -> None:
             if self._validators:
-                Uplink(self, Node("validator", min(self._validators))).append(b"", record)
+                Uplink(self, Node("validator", min(self._validators))).append(LOG_KEY, record)
 
         self.clock.call_later(at_ms - now_ms, relay)
 

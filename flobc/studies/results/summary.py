@@ -308,7 +308,8 @@ class PerformanceSummary:
         if low <= 0 <= high:
             return "unclear"
 
-        is_higher_better = self._is_own_higher_better if metric == "own" else metric not in ("brier", "mae")
+        measures_error = metric in ("brier", "mae")
+        is_higher_better = self._is_own_higher_better if metric == "own" else not measures_error
         if is_higher_better is None:
             return None
         return "better" if (low > 0) == is_higher_better else "worse"

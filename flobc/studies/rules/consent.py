@@ -211,13 +211,16 @@ def compute_spent(participations: Iterable[Participation], dataset: str, delta: 
         dataset: The name of the data set whose studies count.
         delta: The delta at which the epsilon holds.
     """
+    # A study uses the data set if it sends updates, or if exact statistics of the data leave the site, such as a
+    # validator's losses (``is_scored_on``).
     charged_studies = [
-        item for item in participations if item.dataset == dataset and (item.updates or item.is_scored_on)
+        study for study in participations if study.dataset == dataset and (study.updates or study.is_scored_on)
     ]
-    if any(item.is_scored_on or not item.noise for item in charged_studies):
+    if any(study.is_scored_on or study.noise == 0 for study in charged_studies):
         return inf
 
-    loss = sqrt(fsum(item.updates * (PPM / item.noise) ** 2 for item in charged_studies))
+    # ``noise`` is the multiplier s in millionths, so PPM / noise is 1 / s.
+    loss = sqrt(fsum(study.updates * (PPM / study.noise) ** 2 for study in charged_studies))
     # All studies together cost as much as a single update with the noise multiplier 1 / loss.
     return compute_epsilon(1, 1 / loss, delta) if loss else 0.0
 
@@ -639,7 +642,8 @@ def _use_approvals(site: Site, state: SiteState, board: Board, unanswered_ids: s
         study_id = approval.study
         participation = state.find(study_id)
         check = site.checks.get(study_id)
-        is_open = study_id in unanswered_ids if participation is None else participation.end is None
+        # A study is open if it waits for the site's answer, or if the site has answered and its part has not ended.
+        is_open = (study_id in unanswered_ids) if participation is None else (participation.end is None)
         if not is_open or (check is not None and not approval.covers(check)):
             continue
 
@@ -682,7 +686,8 @@ def _has_its_turn(state: SiteState, board: Board, study: ProposedStudy) -> bool:
         if earlier_study.proposed.id == study.id:
             break
         participation = state.find(earlier_study.proposed.id)
-        is_pending = earlier_study.is_open if participation is None else participation.end is None
+        # Once the site has answered a study, that study is pending until the site's part in it ends.
+        is_pending = earlier_study.is_open if participation is None else (participation.end is None)
         if is_pending and _is_same_series(study, earlier_study.proposed):
             return False
     return True

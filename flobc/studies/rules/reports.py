@@ -95,7 +95,8 @@ def read_report(study: StartedStudy, record: BoardRecord) -> Report:
     except DataError as error:
         raise IgnoredReportError("malformed") from error
 
-    names_expected_model = report.model is not None if proposal.rounds else report.model == proposal.start_digest
+    # A study without rounds trains nothing, so its report must name the model that it starts from.
+    names_expected_model = (report.model is not None) if proposal.rounds else (report.model == proposal.start_digest)
     if not names_expected_model:
         raise IgnoredReportError("of another model")
     return report

@@ -349,7 +349,7 @@ def _describe_study(site: Site, state: SiteState, board: Board, study: BoardStud
         dataset=proposal.dataset,
         rounds=proposal.rounds,
         stage=_find_stage(study, answers, participation),
-        reason=study.stop.reason if study.stop else study.cancellation or "",
+        reason=study.stop.reason if study.stop else (study.cancellation or ""),
         sites=answers,
         chain=get_chain_id(study.started.genesis) if study.started and proposal.rounds else None,
         validators=tuple(study.started.validator_addresses if study.started else ()),

@@ -249,8 +249,12 @@ class StudyFolder:
             raise DataError(f"The study's result is damaged ({describe_origin(error)}).") from error
 
     def take_updates(self, out: Path) -> bool:
-        """Move the auditor's file to ``out`` in a private folder, and return whether it is there now."""
-        # Move the file out of ``work`` first, so that the study's code cannot replace it with a link after the check.
+        """Move the archive of updates that were kept for an audit to ``out``, and return whether it is there now.
+
+        The archive moves in two steps: from ``work`` to the study's root folder, and from there to ``out``, whose
+        folder is created as a private one. Only a regular file takes the second step.
+        """
+        # The archive leaves ``work`` first, so that the study's code cannot replace it with a link after the check.
         staged_path = self.root / KEPT_UPDATES
         with suppress(FileNotFoundError):
             (self.work / KEPT_UPDATES).rename(staged_path)

@@ -38,7 +38,7 @@ def run_explorer(settings: ExplorerSettings, loop: EventLoop) -> None:
     explorer = Explorer(reader, is_trusted=True, directory=settings.data, meter=loop.metrics, annotations=annotations)
     server = WebServer(explorer, certificate_and_key)
 
-    # Serve the pages until the loop stops.
+    # Serve the pages, and report how full the data directory's disk is, until the loop stops.
     try:
         address = server.start(settings.listen)
         logger.info("serving the explorer on %s", address)

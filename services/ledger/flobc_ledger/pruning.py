@@ -55,7 +55,8 @@ class Pruner:
         self._log = log
         self._ask = ask
         self._keep_blocks = keep_blocks
-        self._spacing = max(1, keep_blocks // STEPS) if keep_blocks else SPACING
+        self._keeps_all_blocks = keep_blocks == 0
+        self._spacing = SPACING if self._keeps_all_blocks else max(1, keep_blocks // STEPS)
 
         self._lock = threading.Lock()
         self._begun_s = time.monotonic()
@@ -79,20 +80,22 @@ class Pruner:
         return start
 
     def skip_to(self, head: Header) -> None:
-        """Let the store begin again after ``head``, because the log lacks the blocks that lead there.
+        """Delete all stored blocks, states and checkpoints, and let the store continue with the block after ``head``.
+
+        This is needed when the log no longer has the records between the store's newest block and ``head``.
 
         Raises:
             DataError: If that would delete blocks of a ledger that keeps all.
         """
         blocks = self._stores.blocks
-        if blocks.height and not self._keep_blocks:
+        if blocks.height > 0 and self._keeps_all_blocks:
             raise DataError(
                 f"The log no longer has the records after this ledger's newest block, {blocks.height}. Rebuild its "
                 "store from another ledger (flobc ops rebuild-ledger), or archive its blocks and wipe it."
             )
 
         logger.warning("The log no longer has blocks %d to %d; the store lacks them.", blocks.height + 1, head.height)
-        self._drop_blocks(blocks.height + 1)
+        self._drop_blocks_below(blocks.height + 1)
         for height in self._stores.checkpoints.list_heights():
             self._stores.checkpoints.drop(height)
         blocks.begin(head)
@@ -132,7 +135,7 @@ class Pruner:
             self._stored_s[checkpoint.height] = time.monotonic()
             heights = checkpoints.list_heights()
 
-            if not self._keep_blocks:  # all blocks stay, so checkpoints only shorten a restart
+            if self._keeps_all_blocks:  # all blocks stay, so checkpoints only shorten a restart
                 for height in heights[:-2]:  # the newest two stay
                     checkpoints.drop(height)
                     self._stored_s.pop(height, None)
@@ -149,7 +152,7 @@ class Pruner:
         Return False if nothing may be deleted: the ledger keeps all blocks, or that checkpoint is missing or too young.
         """
         with self._lock:
-            heights = self._stores.checkpoints.list_heights() if self._keep_blocks else []
+            heights = [] if self._keeps_all_blocks else self._stores.checkpoints.list_heights()
             if len(heights) < 2 or not self._is_old(heights[1]):
                 return False
 
@@ -185,10 +188,10 @@ class Pruner:
                 stores.checkpoints.drop(old_height)
                 self._stored_s.pop(old_height, None)
 
-        self._drop_blocks(height)
+        self._drop_blocks_below(height)
         self._forget_records(checkpoint.offset)
 
-    def _drop_blocks(self, height: int) -> None:
+    def _drop_blocks_below(self, height: int) -> None:
         """Delete all blocks below this height, with their states."""
         stores = self._stores
         for old_height in range(stores.blocks.first, height):

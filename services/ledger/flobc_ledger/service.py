@@ -77,9 +77,10 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
     loop.metrics.set("flobc_ready", 0)
     set_initial_chain_metrics(loop.metrics, genesis, height=0)
     settings.data.mkdir(parents=True, exist_ok=True)
-    usage_monitor = DiskUsageMonitor(loop.metrics, settings.data)
+    disk_monitor = DiskUsageMonitor(loop.metrics, settings.data)
 
-    # Read the addresses and passwords of Kafka and Redis, so that a wrong setting fails before the server starts.
+    # Build Kafka's settings, the Redis client and its stores. Nothing connects yet, but a wrong address or password
+    # file fails here, before the server starts.
     kafka_settings = settings.build_kafka("ledger")
     redis = RedisClient(settings.build_redis(get_prefix(genesis)), loop.metrics)
     stores = build_stores(redis, genesis)
@@ -91,6 +92,7 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
         models = ModelHistory(genesis, stores, validator_client, on_fetch=build_fetch_counter(loop.metrics))
 
         # Serve the chain. The server starts before Redis and Kafka answer, and reports that it is not ready.
+        # ``notices`` holds the warnings about trainers: the service updates them, and the server hands them out.
         notices = CurrentNotices()
         server = _build_server(chain, stores, models, notices, settings=settings, loop=loop)
         cleanup.callback(server.stop, SERVER_STOP_S)
@@ -107,12 +109,12 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
 
         # Find out where to continue in the log. The pruner knows this, because it keeps the checkpoints in Redis.
         pruner = Pruner(genesis, stores, log, partial(_ask_for_checkpoint, validator_client), settings.keep_blocks)
-        start = loop.wait_for_result("The log", pruner.find_start)
+        start = loop.wait_for_result(what="The log", attempt=pruner.find_start)
         if start is None:
             return  # the loop was stopped while the service waited for the log
 
         # Record blocks until the loop stops.
-        _watch_stores(usage_monitor, redis, kafka_settings, loop)
+        _watch_stores(disk_monitor, redis, kafka_settings, loop)
         service = LedgerService(
             log=log,
             stores=stores,
@@ -179,12 +181,12 @@ def _ask_for_checkpoint(validators: BlobClient) -> Checkpoint | None:
     return checkpoint
 
 
-def _watch_stores(store_usage: DiskUsageMonitor, redis: RedisClient, kafka: KafkaSettings, loop: EventLoop) -> None:
+def _watch_stores(disk_monitor: DiskUsageMonitor, redis: RedisClient, kafka: KafkaSettings, loop: EventLoop) -> None:
     """Poll Redis's statistics, and how full the disk, Redis and Kafka's volumes are."""
     RedisMonitor(loop.metrics).watch(redis, loop)
 
     with_short_timeouts = replace(kafka, connect_timeout_s=MEASURE_S, request_timeout_s=MEASURE_S)
-    store_usage.watch(loop, lambda: [measure_redis(redis.get_info())], lambda: list_volumes(with_short_timeouts))
+    disk_monitor.watch(loop, lambda: [measure_redis(redis.get_info())], lambda: list_volumes(with_short_timeouts))
 
 
 class LedgerService:

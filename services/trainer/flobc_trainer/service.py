@@ -98,8 +98,8 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer | 
     chain = load_chain(settings)
     genesis = chain.genesis
     loop.metrics.set("flobc_ready", 0)
-    loaded = load_trainers(chain, settings, loop.metrics)
-    _prepare_process(genesis)
+    trainer_setup = load_trainers(chain, settings, loop.metrics)
+    _tune_allocator_and_warm_up(genesis)
 
     with contextlib.ExitStack() as cleanup:
         cleanup.enter_context(lock_data_directory(settings.data, loop))
@@ -107,28 +107,28 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer | 
         # Connect to the ledgers, from which blocks and models come.
         ledger = LedgerClient(split_addresses(settings.ledgers), settings.build_tls())
         cleanup.callback(ledger.close)
-        follower = LightFollower(genesis, ledger, loop.scheduler, list_keys_to_follow(chain, loaded.specs))
+        follower = LightFollower(genesis, ledger, loop.scheduler, list_keys_to_follow(chain, trainer_setup.specs))
         saved_model = SavedModelFiles(settings.data / "model")
-        model_downloader = ModelUpdater(genesis, ledger, saved_model, on_fetch=build_fetch_counter(loop.metrics))
-        cleanup.callback(model_downloader.save)
+        model_updater = ModelUpdater(genesis, ledger, saved_model, on_fetch=build_fetch_counter(loop.metrics))
+        cleanup.callback(model_updater.save)
 
         # Connect to Kafka, to which the updates go.
-        updates_topic = _open_updates_topic(settings, genesis, loop, num_trainers=len(loaded.specs))
+        updates_topic = _open_updates_topic(settings, genesis, loop, num_trainers=len(trainer_setup.specs))
         if updates_topic is None:
             return  # the loop was stopped while the service waited for Kafka
         cleanup.callback(updates_topic.close, WRITER_STOP_S)
 
         # Restore what the trainers signed before this start.
-        trainers = _restore_trainers(settings, get_chain_id(genesis), loaded.specs, updates_topic, loop)
+        trainers = _restore_trainers(settings, get_chain_id(genesis), trainer_setup.specs, updates_topic, loop)
         if trainers is None:
             return  # the loop was stopped while the service waited for Kafka
 
         # Build what all trainers share: the monitors, the engine that trains, and the host that drives them.
-        monitors = start_monitors(loaded, settings, ledger, loop)
-        models = build_model_store(model_downloader, follower, loop, monitors.on_fetch)
-        engine = build_engine(loaded.task, genesis, models)
+        monitors = start_monitors(trainer_setup, settings, ledger, loop)
+        models = build_model_store(model_updater, follower, loop, monitors.on_fetch)
+        engine = build_engine(trainer_setup.task, genesis, models)
         context = build_trainer_context(engine, settings)
-        batching = build_batching(engine, loaded.specs, loop)
+        batching = build_batching(engine, trainer_setup.specs, loop)
         pace = _build_pace(chain, settings, loop)
         host = TrainerHost(
             chain, context, updates_topic, follower, loop, pace=pace, monitors=monitors, batching=batching
@@ -140,7 +140,7 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer | 
         host.run()
 
 
-def _prepare_process(genesis: Genesis) -> None:
+def _tune_allocator_and_warm_up(genesis: Genesis) -> None:
     """Tune the memory allocator for the model's size, and warm up the code that a trainer runs in each round.
 
     This happens before the trainers join the chain, because from then on the rounds wait for them.

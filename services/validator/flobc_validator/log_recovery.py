@@ -16,6 +16,7 @@ from flobc.adapters.filesystem.atomic_files import read_regular, write_atomicall
 from flobc.errors import DataError, FlobcError, LocalProtocolError, RemoteProtocolError, TransientError
 from flobc.node.chain_followers import Appender, LiveFollower
 from flobc.ports.stores import SealStore
+from flobc.ports.topics import LOG_KEY
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.consensus.log_recovery import MAX_PIECES, PIECE_BYTES, LockedRound, is_behind, split_round
 from flobc.protocol.consensus.state_machine import Step
@@ -124,7 +125,10 @@ class LogRecovery:
         return False
 
     def _write_to_log(self, locked_round: LockedRound) -> None:
-        """Append a stored round to the log: its signed pieces, the readys that locked it, and any seals."""
+        """Append a stored round to the log: its signed pieces, the readys that locked it, and any seals.
+
+        This is needed if Kafka has lost records, or if the validator now uses a different Kafka cluster.
+        """
         logger.warning(
             "The log does not lead to block %d, which this validator has stored, so Kafka has lost records or is "
             "another one. Writing that block's round to this log; the chain continues here when a quorum of "
@@ -137,7 +141,9 @@ class LogRecovery:
         records += locked_round.readys
         records += locked_round.certificate
 
-        answers = [self._log.append(b"", encode_record(record)) for record in records]
+        # The records keep their order, so the last answer marks the end of this attempt. If any record is lost, the log
+        # still lacks the round, and ``restore_log`` writes all of them again.
+        answers = [self._log.append(LOG_KEY, encode_record(record)) for record in records]
         answers[-1].add_done_callback(self._on_answer)
 
     def _on_answer(self, answer: Future[None]) -> None:

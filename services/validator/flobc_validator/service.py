@@ -94,7 +94,8 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop, pools: PoolFacto
     Args:
         settings: Where to find the chain, the key, the data, Kafka and the other validators.
         loop: The service's event loop. It may also stop while the service waits for Kafka.
-        pools: The factory of the scoring processes. It may hold a process that was forked before any thread started.
+        pools: The factory that starts the scoring processes, or None for the default one. A caller passes its own to
+            hand over a process that it has forked early, before the service started any thread.
 
     Raises:
         FlobcError: After an error that a retry cannot fix.
@@ -102,7 +103,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop, pools: PoolFacto
     # Load the chain and the validator's key.
     chain = load_chain(settings)
     genesis = chain.genesis
-    _require_chain_code(genesis)
+    _require_usable_task_and_rules(genesis)
     settings = _default_to_one_shard_per_validator(settings, genesis)
     loop.metrics.set("flobc_ready", 0)
     identity = chain.load_key("validator", settings.key)
@@ -116,12 +117,15 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop, pools: PoolFacto
         last_height = 0 if last_snapshot is None else last_snapshot.checkpoint.height
         set_initial_chain_metrics(loop.metrics, genesis, last_height)
 
+        # Problems that keep this validator from taking part are reported as health issues.
+        health = _HealthReporter(chain, identity, settings, loop)
+
         # Start the processes that score and aggregate updates.
-        health = _Health(chain, identity, settings, loop)
         scorer = ScoringProcesses(settings, genesis, loop.metrics, pools, on_nonfinite_loss=health.on_nonfinite_loss)
         cleanup.callback(scorer.close)
 
         # Serve the stores to other nodes. The server starts before Kafka answers, and reports that it is not ready.
+        # ``access`` decides which clients may fetch which vector, because the optimiser's state can be private.
         access = VectorAccess(genesis, runs_plugins=bool(settings.allow_rules))
         server = _build_server(settings, genesis, stores, snapshot_store, access=access, loop=loop)
         cleanup.callback(server.stop, SERVER_STOP_S)
@@ -144,16 +148,17 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop, pools: PoolFacto
         )
         on_certified = _build_block_handler(scorer, settings, loop)
         service = ValidatorService(parts, loop, on_membership=health.on_membership, on_certified=on_certified)
-        access.attach(service)
+        access.attach(service)  # until now, ``access`` knew only the genesis's model
 
-        # Not earlier: a start with a wrong genesis must fail before it can delete the validator's secrets.
+        # If settled updates are no longer kept, delete the stored secrets that decrypt them. This comes last, because
+        # a start with a wrong genesis must fail before it can delete secrets that the right chain still needs.
         drop_unused_secrets(settings, genesis, stores.reading)
 
         # Validate until the loop stops.
         _run_until_stopped(service, scorer, server, loop)
 
 
-def _require_chain_code(genesis: Genesis) -> None:
+def _require_usable_task_and_rules(genesis: Genesis) -> None:
     """Refuse to start if the task's code differs from the chain's, or if a rule of the chain cannot be used here.
 
     The scoring processes check this too, but they would report it only after the validator has sent its first messages.
@@ -220,7 +225,7 @@ def _find_start_position(
             return client.get_checkpoint()
 
     find_start = partial(find_validator_start, genesis, topics, snapshot, ask_for_checkpoint, identity.public_key)
-    return loop.wait_for_result("The log", find_start)
+    return loop.wait_for_result(what="The log", attempt=find_start)
 
 
 def _collect_parts(
@@ -292,7 +297,7 @@ def _run_until_stopped(
     service.run(on_caught_up=lambda: mark_ready("log"), on_stop=scorer.close)
 
 
-class _Health:
+class _HealthReporter:
     """Reports why this validator does not take part in the chain."""
 
     def __init__(self, chain: ServiceChain, identity: Identity, settings: ValidatorSettings, loop: EventLoop) -> None:

@@ -60,7 +60,7 @@ def main(genesis: str, ledger: str, kafka: str) -> None:
     chain = load_genesis_file(Path(genesis))
     book = DecisionLog(chain)
     follower = Follower(ledger, book)
-    topic = KafkaTopic(KafkaSettings(kafka, "deliveries"), get_topic_names(chain)[1])
+    topic = KafkaTopic(KafkaSettings(kafka, "deliveries"), get_topic_names(chain).updates)
     with DeliveryCheck(topic, lambda: book.height, from_start=True) as deliveries:
         while True:
             time.sleep(REPORT_S)

@@ -124,7 +124,7 @@ def test_the_best_model_outlasts_restarts_pruning_a_stop_and_rebuilds(tmp_path):
     save_plan(root, PLAN)
     (root / "genesis").write_bytes(encode(stepped.genesis))
     (root / CHECKPOINT).write_bytes(encode(keeper.newest))
-    log = f"{get_topic_names(stepped.genesis)[0]}-0"
+    log = f"{get_topic_names(stepped.genesis).log}-0"
     write_partition(root / "kafka" / "data", log, chain.log)
     min((root / "kafka" / "data" / log).iterdir()).unlink()
 

@@ -45,7 +45,7 @@ def system(whole: Path, tmp_path: Path) -> Path:
 
 
 def find_segments(system: Path) -> list[Path]:
-    name = get_topic_names(load_genesis(system))[0]
+    name = get_topic_names(load_genesis(system)).log
     return sorted((system / "kafka" / "data" / f"{name}-0").glob("*.log"))
 
 
@@ -89,7 +89,7 @@ def test_a_log_without_its_beginning_is_read_from_the_stored_checkpoint(run: Pat
     checkpoint = keeper.newest
     assert checkpoint is not None
 
-    name = f"{get_topic_names(load_genesis(run))[0]}-0"
+    name = f"{get_topic_names(load_genesis(run)).log}-0"
     (system / "kafka" / "data" / "log-start-offset-checkpoint").write_text(
         f"0\n1\n{name.removesuffix('-0')} 0 {checkpoint.offset}\n"
     )

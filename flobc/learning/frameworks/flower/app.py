@@ -96,9 +96,8 @@ class FlowerApp:
         modules = find_modules(folder)
         self._server_globals = ModuleGlobals(modules)
         self._client_globals = ModuleGlobals(modules)
-        self._early_client_globals = ModuleGlobals(
-            modules
-        )  # for clients that the ServerApp calls before its first training
+        # These globals are for clients that the ServerApp calls before its first training.
+        self._early_client_globals = ModuleGlobals(modules)
 
     def start_server(self, partitions: int = 0) -> ServerPlan:
         """Run the ServerApp until it wants to train, and return its plan.

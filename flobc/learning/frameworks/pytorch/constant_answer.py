@@ -175,7 +175,6 @@ def _compare_classes(counts: Tensor) -> str:
 def _compare_losses(sums: Tensor) -> str:
     model_loss, constant_loss, relabelled_loss = sums.tolist()
     reads_labels = model_loss != relabelled_loss  # an autoencoder gives no answers that could be constant
-    is_as_good = constant_loss <= model_loss or math.isclose(
-        constant_loss, model_loss, rel_tol=1e-6
-    )  # the mean of equal outputs is rounded
+    # The tolerance is needed because the mean of equal outputs is rounded.
+    is_as_good = constant_loss <= model_loss or math.isclose(constant_loss, model_loss, rel_tol=1e-6)
     return "its mean output has no higher loss than its own outputs" if reads_labels and is_as_good else ""

@@ -130,10 +130,18 @@ def _changes_base(module: Any) -> bool:
 
 
 def _save_adapter(module: Any, build_first: Callable[[], Any] | None, directory: Path) -> None:
-    """Write a peft model's adapter, or raise UsageError if it cannot be exported.
+    """Write a peft model's adapter.
 
-    An adapter whose initialisation has changed the pretrained base, such as PiSSA, is converted to plain LoRA. That
-    needs the untrained module, which ``build_first`` returns.
+    An adapter whose initialisation has changed the pretrained base, such as PiSSA, is converted to plain LoRA.
+
+    Args:
+        module: The trained peft model.
+        build_first: A function that builds the module with its initial, untrained values, or None if they are unknown.
+            Only the conversion needs it.
+        directory: The folder for the adapter's files.
+
+    Raises:
+        UsageError: If the adapter cannot be exported. The message is only the reason, to be put into a sentence.
     """
     if list(module.peft_config) != ["default"]:
         raise UsageError(f"it has the adapters {', '.join(module.peft_config)} instead of a single one named default")
@@ -143,8 +151,9 @@ def _save_adapter(module: Any, build_first: Callable[[], Any] | None, directory:
     if build_first is None:
         raise UsageError("its adapter has changed the base model, and its first values are unknown")
 
-    # peft subtracts the first adapter from the trained one. The result is plain LoRA for the unchanged base.
+    # peft subtracts the initial adapter from the trained one. The result is plain LoRA for the unchanged base.
     untrained_module = build_first()
+    # peft loads the initial adapter for this. With its own kind of initialisation, that would change the base again.
     untrained_module.active_peft_config.init_lora_weights = True
     module_copy = copy_sharing_frozen(module)
     module_copy.active_peft_config.base_model_name_or_path = _name_base(_get_base(module)) or None

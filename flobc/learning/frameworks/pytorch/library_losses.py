@@ -185,9 +185,8 @@ def _recognise(loss: Measure) -> GivenLoss:
     """Return the loss with what torch or MONAI defines about it. Raise UsageError for a Keras loss."""
     unwrapped_loss = loss.func if isinstance(loss, partial) else loss
     for loss_class, function, answers in _TORCH_LOSSES:
-        if (
-            type(unwrapped_loss) is loss_class or unwrapped_loss is function
-        ):  # a subclass may read its arguments in another way
+        # The class must match exactly, because a subclass may read its arguments in another way.
+        if type(unwrapped_loss) is loss_class or unwrapped_loss is function:
             return GivenLoss(loss, answers, function)
     if isinstance(loss, nn.Module) and type(loss).__module__.startswith("monai.losses"):
         return GivenLoss(loss, _read_monai_options(loss))
@@ -263,9 +262,8 @@ def weigh_batch(objective: Objective, outputs: Any, labels: Labels) -> tuple[flo
         divisor = len(labels)
     elif given_loss.answers == "classes" and given_loss.function is not None and options.get("weight") is not None:
         known_labels = labels[labels != get_ignored(objective)]
-        divisor = float(
-            options["weight"].to(labels.device)[known_labels].sum()
-        )  # torch divides by the sum of the weights
+        # torch divides by the sum of the weights.
+        divisor = float(options["weight"].to(labels.device)[known_labels].sum())
     else:
         divisor = count_answers(labels, get_ignored(objective))
     return divisor, divisor

@@ -219,9 +219,8 @@ class _Overlap(_Accumulator):
         self._has_background_channel &= has_background_channel(batch.objective, predictions)
 
     def compute(self) -> float:
-        num_correct, num_predicted, num_labelled = self._counts[
-            :, int(self._has_background_channel) :, 1:
-        ]  # class 0 is the background
+        # Class 0 is the background, which is left out.
+        num_correct, num_predicted, num_labelled = self._counts[:, int(self._has_background_channel) :, 1:]
         overlap = (
             2 * num_correct / (num_predicted + num_labelled)
             if self._is_dice

@@ -360,9 +360,8 @@ class _Pool:
         num_steps = np.array([len(shard.lengths) for shard in shards])
         self._lengths = np.zeros((len(shards), num_steps.max()), dtype=np.int64)  # of each model's batch in each step
         self._lengths[np.arange(num_steps.max()) < num_steps[:, None]] = [n for shard in shards for n in shard.lengths]
-        self._num_training: list[int] = (
-            (np.arange(num_steps.max())[:, None] < num_steps).sum(1).tolist()
-        )  # models in each step
+        # The number of models that still train in each step.
+        self._num_training: list[int] = (np.arange(num_steps.max())[:, None] < num_steps).sum(1).tolist()
 
         self.seen = self._lengths.sum(1)
         """Number of examples that each model is trained on, repetitions included."""

@@ -211,9 +211,8 @@ def _renumber(folder: Any, classes: Sequence[Any]) -> None:
     """Give the examples of an ``ImageFolder`` the numbers of the common classes."""
     numbers = {label: number for number, label in enumerate(classes)}
     new_by_old = {old: numbers[label] for label, old in folder.class_to_idx.items()}
-    folder.samples[:] = [
-        (file, new_by_old[old]) for file, old in folder.samples
-    ]  # in place, because imgs is the same list
+    # The list is changed in place, because ``folder.imgs`` is the same list.
+    folder.samples[:] = [(file, new_by_old[old]) for file, old in folder.samples]
     folder.targets = [number for _, number in folder.samples]
     folder.classes = list(classes)
     folder.class_to_idx = numbers

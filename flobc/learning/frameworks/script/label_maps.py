@@ -20,7 +20,8 @@ def read_classes(*data: Any) -> dict[str, int]:
         dataset_numbers = {str(label): int(number) for label, number in class_map.items()}
         taken_numbers = set(numbers.values())
         for label, number in dataset_numbers.items():
-            is_consistent = numbers[label] == number if label in numbers else number not in taken_numbers
+            # A known label must keep its number, and a new label must not take another label's number.
+            is_consistent = (numbers[label] == number) if label in numbers else (number not in taken_numbers)
             if not is_consistent:
                 raise UsageError(
                     f"The script's datasets number their classes differently, first the class {label!r}; add "

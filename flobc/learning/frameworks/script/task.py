@@ -590,7 +590,10 @@ class ScriptTask:
         Raise UsageError if the script's tensors differ from those of ``model``.
         """
         script_spec = build_model_spec(self.model_info(), model.chunk_size)
-        differing_tensor = _find_difference(list_without_constants(script_spec), list_without_constants(model))
+        # Tensors that are constants are not compared, because a party may lack some of them or have further ones.
+        script_tensors = list_without_constants(script_spec)
+        chain_tensors = list_without_constants(model)
+        differing_tensor = _find_difference(script_tensors, chain_tensors)
         if differing_tensor:
             raise UsageError(
                 f"The tensor {differing_tensor} of {self.name} differs from the chain's; use the chain's model."
