@@ -110,7 +110,7 @@ class ProcessPool(ProcessPoolExecutor):
 
     @contextmanager
     def _explaining_death(self) -> Iterator[None]:
-        """Turn ``BrokenProcessPool`` into ``WorkerDied``, with the exit code of the worker that ended first."""
+        """Turn ``BrokenProcessPool`` into ``WorkerDied``, with the exit code that most likely shows the cause."""
         try:
             yield
         except BrokenProcessPool as error:

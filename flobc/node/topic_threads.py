@@ -129,7 +129,7 @@ class TopicReader:
 
     def _run(self) -> None:
         """Read batches and post them to the loop, until ``stop`` is called or an error occurs that no retry can fix."""
-        generation = 0  # how many rewinds this thread has carried out
+        generation = 0  # the number of the last rewind that this thread has carried out
         while not self._stopping.is_set():
             try:
                 if self._on_ends is not None:

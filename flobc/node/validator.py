@@ -502,8 +502,8 @@ class ValidatorNode:
             if self._has_passed(since_ms + (turn + 1) * delay_ms):
                 return _VotePlan(may_vote=True, lists=True)
 
-        # No vote waits longer than two delays. If early updates stayed undecided, one dishonest validator's votes
-        # could choose the round's updates.
+        # A vote on a listed update waits at most two delays. If early updates stayed undecided, one dishonest
+        # validator's votes could choose the round's updates.
         oldest_vote_ms = next(iter(updates.unlogged.values()))
         if self._has_passed(oldest_vote_ms + 2 * delay_ms):
             return _VotePlan(may_vote=True, lists=has_first_turn)
