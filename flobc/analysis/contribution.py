@@ -1,6 +1,6 @@
 """The contribution statement: how much of the fall of the validators' loss each trainer brought.
 
-**Theory of operation.** A block has each validator's losses of the parent and of the block's model, and the *novelty*
+Theory of operation: a block has each validator's losses of the parent and of the block's model, and the *novelty*
 of each update: the part of its score that the chain's last step does not explain. The fall of the loss is divided among
 the updates by novelty, length and share. So what anyone could compute from the public models earns nothing.
 

@@ -1,6 +1,6 @@
 """Decide whether a chain's model has converged, and say how to end the training and export the best model.
 
-**Theory of operation.** A loss that no longer falls can mean two things: the model is finished, or it is stuck. So
+Theory of operation: a loss that no longer falls can mean two things: the model is finished, or it is stuck. So
 ``has_converged`` also requires that neither known cause of a stall shows in the last ``BLOCKS`` blocks:
 
 - Attackers that cancel the others' updates, and a learning rate that is too low, leave most scores far from 0.

@@ -1,6 +1,6 @@
 """Find what keeps happening in a chain's recent blocks and needs a person's attention, and say it in plain words.
 
-**Theory of operation.** ``read_symptoms`` reduces a block to a few findings. ``find_notices`` looks at the findings of
+Theory of operation: ``read_symptoms`` reduces a block to a few findings. ``find_notices`` looks at the findings of
 the last ``WINDOW`` blocks, and gives a notice for each one that recurs, usually in half of them. So a single bad round
 causes no notice, and a notice ends by itself. Logs, metrics, commands, the Python result and the explorer all use this
 module, so they say the same. Notices have no effect on the chain. Absent trainers are in no block, so ``absences.py``

@@ -1,6 +1,6 @@
 """Compute the table of sites: each site's size, its real share of the weight, and how well the model fits its data.
 
-**Theory of operation.** ``read_block_measurements`` reduces a certified block to a few numbers, and ``SiteTotals`` sums
+Theory of operation: ``read_block_measurements`` reduces a certified block to a few numbers, and ``SiteTotals`` sums
 them over a chain. Blocks name only keys, so a study's proof or a run says which trainer and validator form a site.
 Commands, the explorer, the report and the model card all show this table. It has no effect on the chain.
 

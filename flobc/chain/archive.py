@@ -1,6 +1,6 @@
 """Archive a chain: append its new blocks to an object store as parts, before its ledgers delete them.
 
-**Theory of operation.** An archive is a folder or bucket with parts. Each part is an export that can be verified alone.
+Theory of operation: an archive is a folder or bucket with parts. Each part is an export that can be verified alone.
 Its name has the heights of its first and last block, and it begins with the last block of the part before::
 
     00000001-00001000.flobc.zip   00001000-00002000.flobc.zip   00002000-00002345.flobc.zip

@@ -1,6 +1,6 @@
 """Account for every file that a verifier was given (CHAIN-41).
 
-**Theory of operation.** A verifier lists all files first, and then removes those that a check has proven. It names the
+Theory of operation: a verifier lists all files first, and then removes those that a check has proven. It names the
 rest. So a file that no check knows is named, whatever it is called and whichever kind of folder it is in.
 """
 

@@ -1,6 +1,6 @@
 """The models of a ledger: a whole model now and then, and the steps between them.
 
-**Theory of operation.** For each block, a ledger stores the step and an entry in an index. Every ``interval`` blocks,
+Theory of operation: for each block, a ledger stores the step and an entry in an index. Every ``interval`` blocks,
 it computes the model from the last *snapshot* and the steps since then, checks the digest, and stores this model as the
 next snapshot. It then deletes what is older than the snapshot before. So the models of at least ``interval`` blocks can
 be computed on request, and no whole model has to reach the ledger after the first one. Before the steps

@@ -1,6 +1,6 @@
 """Decide whether the code that a stored chain names may run (CHAIN-43).
 
-**Theory of operation.** A genesis names a task and rules, and a run's settings name attacks. Their digests protect
+Theory of operation: a genesis names a task and rules, and a run's settings name attacks. Their digests protect
 nobody from the chain's author, who chose them. So such code runs only if the user names it, or named it when creating
 or continuing this directory. That fact is stored in the user's home, because a sender can write any file of the
 directory itself. It holds for one path with one genesis and these names, so a copy elsewhere is not the user's own.

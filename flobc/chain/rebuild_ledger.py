@@ -1,6 +1,6 @@
 """Rebuild the lost store of a ledger from the log, from another ledger, from a run's directory or from an export.
 
-**Theory of operation.** ``read_recorded`` yields each block with its core state from the source. Certificates, bodies
+Theory of operation: ``read_recorded`` yields each block with its core state from the source. Certificates, bodies
 and states are checked before anything is written, so the source need not be trusted. Every step is idempotent: after
 Ctrl-C, a crash or an outage, the same command continues where it stopped.
 """

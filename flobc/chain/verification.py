@@ -1,6 +1,6 @@
 """Verify a whole chain: apply its log again, and check that this gives exactly the stored blocks.
 
-**Theory of operation.** The input is a chain from any source; only its genesis is trusted. The verifier applies
+Theory of operation: the input is a chain from any source; only its genesis is trusted. The verifier applies
 every record of the log to the state, as nodes do. Whenever a record certifies a block, the stored block must equal the
 certified block. Independently of the log, every stored block must have a quorum's certificate and a body that matches
 its header. The updates' shares must fit their weights and norms. Stored models and moments must hash to the digests in

@@ -1,6 +1,6 @@
 """Verify several parts of a chain as one chain.
 
-**Theory of operation.** Each part, or segment, can be verified alone, from its checkpoint on. Neighbouring parts
+Theory of operation: each part, or segment, can be verified alone, from its checkpoint on. Neighbouring parts
 share at least one block, or the later part begins right after the earlier one. So three things remain to be checked:
 both parts have the same header at their boundary, no block is missing between them, and the model with which the
 earlier part ends is the one from which the models of the later part are recomputed.

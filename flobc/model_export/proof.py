@@ -1,6 +1,6 @@
 """Write and verify the proof in an exported model's folder. This needs no network, task or torch (CHAIN-37).
 
-**Theory of operation.** The chain id fixes the genesis. Its validators certify the reconfigurations, and the validators
+Theory of operation: the chain id fixes the genesis. Its validators certify the reconfigurations, and the validators
 in force certify the model's header. The header fixes the vector, and through its parents all earlier blocks. Vector
 and genesis fix the tensors. The manifest is not certified, so what it says about the chain is computed again.
 """

@@ -1,6 +1,6 @@
 """Compute the next model from updates. Validators and verifiers share this code. It does not need the learning task.
 
-**Theory of operation.** The inputs are the parent model, the state of the server optimiser, and updates with their
+Theory of operation: the inputs are the parent model, the state of the server optimiser, and updates with their
 weights and discounts. The chain's aggregation rule combines the updates and reports the share of each. The server
 optimiser then computes a target model from this aggregate. The codec encodes the *step* towards the target, and the
 next model is the parent plus this step. The result depends on these inputs alone, so every validator computes the same

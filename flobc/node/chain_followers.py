@@ -1,6 +1,6 @@
 """Followers: how a node keeps its copy of the chain's state up to date.
 
-**Theory of operation.** There are three ways to follow a chain. ``SharedLog`` is the only writer of its log, so a
+Theory of operation: there are three ways to follow a chain. ``SharedLog`` is the only writer of its log, so a
 record takes effect as soon as it is written. ``LiveFollower`` reads a log that other processes write too. Its own
 records take effect when it reads them back from the log. ``LightFollower`` reads no log: it takes certified blocks from
 a ledger, checks their certificates, and takes its own part of each block's core state. The first two apply every

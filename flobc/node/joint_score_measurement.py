@@ -1,6 +1,6 @@
 """Compute a validator's measurement for one pass of joint scoring (JOINT-3).
 
-**Theory of operation.** The validator evaluates the model that the block would get. It trains this model and its parent
+Theory of operation: the validator evaluates the model that the block would get. It trains this model and its parent
 briefly on its own shard. The sum of the two directions in which they move is the *reference*. An update's score is its
 cosine with the reference: positive if the validator's training does what the update did, and negative if it undoes it.
 

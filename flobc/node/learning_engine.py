@@ -1,6 +1,6 @@
 """Everything that a node computes with tensors: train, encode, decode, score and aggregate.
 
-**Theory of operation.** Every result is a pure function of its inputs, and the digests of the inputs identify it. So
+Theory of operation: every result is a pure function of its inputs, and the digests of the inputs identify it. So
 results can be cached, and all nodes of a process can share one engine. A result that several validators need is then
 computed only once. Scores are not shared, because each validator evaluates on its own shard. The caches are bounded in
 bytes and evict the least recently used entries. Evicted results are computed again when needed.

@@ -1,6 +1,6 @@
 """How a trainer gets the newest model: by applying steps to the model that it has, or as a whole if that is cheaper.
 
-**Theory of operation.** The newest header is certified. It names its parent by digest, so it proves all earlier
+Theory of operation: the newest header is certified. It names its parent by digest, so it proves all earlier
 headers, and each header names its step. So every step is checked before it is decoded, and the resulting model is
 checked against the newest header too. If a step is not available, the trainer fetches the whole model.
 

@@ -1,6 +1,6 @@
 """Transfer of payloads over the updates topic: a signed header, then its chunks with their Merkle proofs (WIRE-12).
 
-**Theory of operation.** ``build_records`` splits a payload into records. On the other side, the ``Receiver`` takes the
+Theory of operation: ``build_records`` splits a payload into records. On the other side, the ``Receiver`` takes the
 topic's records in any order, lets the ``Assembler`` put payloads together, stores complete ones and reports their
 headers to the validator.
 

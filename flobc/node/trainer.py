@@ -1,6 +1,6 @@
 """A running trainer: it trains from each certified model and publishes signed updates.
 
-**Theory of operation.** The driver calls ``step`` after every event. ``step`` asks the role's rules
+Theory of operation: the driver calls ``step`` after every event. ``step`` asks the role's rules
 (``flobc/protocol/roles/trainer.py``) what to do and starts the next training if none is running. A worker thread trains
 from the certified model, encodes the update and signs it. The loop then publishes the signed update.
 

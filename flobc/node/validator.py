@@ -1,6 +1,6 @@
 """A running validator: it performs its role's duties and feeds the results back into the role.
 
-**Theory of operation.** The driver calls ``step`` after every event. ``step`` asks the role's rules
+Theory of operation: the driver calls ``step`` after every event. ``step`` asks the role's rules
 (``flobc/protocol/roles/validator.py``) what to do, in this order: evidence and the last round, the evaluation of the
 newest model, scores, votes, and the round's timer. Computations run on worker threads; their results update the
 role. Records are signed and published.

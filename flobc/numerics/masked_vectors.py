@@ -1,6 +1,6 @@
 """Updates as integers that can be masked and added (MASK-7, MASK-13).
 
-**Theory of operation.** A mask hides a number perfectly only in modular arithmetic. So all trainers round their updates
+Theory of operation: a mask hides a number perfectly only in modular arithmetic. So all trainers round their updates
 to integers in a common unit, which follows from a public *range* for each segment of the model. A trainer's weight is
 the number of integer *levels* into which it divides this range. The sum of the integers is then the weighted sum of the
 updates, and it cannot overflow.

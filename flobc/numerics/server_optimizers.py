@@ -1,6 +1,6 @@
 """Server optimisers: compute the next model from the round's aggregate and from earlier rounds (AGG-40 to AGG-44).
 
-**Theory of operation.** An aggregation rule gives the *plain* model: the parent model plus the aggregate of the
+Theory of operation: an aggregation rule gives the *plain* model: the parent model plus the aggregate of the
 updates. The difference between the two models is the *pseudo-gradient*, with the sign of an update. An optimiser keeps
 running sums of it, the *moments*, and computes its own step from them. Running statistics are not trained, so they keep
 the value of the plain model.

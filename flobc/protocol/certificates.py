@@ -1,6 +1,6 @@
 """Check that a quorum of the validators in force signed a header (CHAIN-6, CHAIN-17).
 
-**Theory of operation.** The genesis names the first validators. A *reconfiguration* is a certified header that names
+Theory of operation: the genesis names the first validators. A *reconfiguration* is a certified header that names
 the next ones. So the list of a chain's reconfigurations proves, starting from the genesis alone, who certifies each
 block. All functions here take such a list, whose items ``verify_certified_headers`` has checked.
 """

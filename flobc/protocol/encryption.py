@@ -1,6 +1,6 @@
 """Encrypt payloads so that only the validators of a chain can read them (PRIV-1..PRIV-5).
 
-**Theory of operation.** A trainer has one *session secret* for as long as the validators' reading keys stay the same.
+Theory of operation: a trainer has one *session secret* for as long as the validators' reading keys stay the same.
 The first chunk of each payload, the *keys*, holds it for each validator, in a box that only this validator can open.
 The update's own secret follows from the session secret and a nonce, and encrypts the other chunks. An auditor who gets
 the secret of one update learns nothing about another.

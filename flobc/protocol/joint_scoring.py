@@ -1,6 +1,6 @@
 """The rule of joint scoring: what validators' measurements say about the updates and about the model (JOINT-6..9).
 
-**Theory of operation.** If the data is non-IID, each update alone can raise the loss although their mean lowers it. So
+Theory of operation: if the data is non-IID, each update alone can raise the loss although their mean lowers it. So
 validators look at the model that all updates make together. Each trains it briefly on its own shard, and scores an
 update by how far this training continues it or undoes it. This module answers two questions from those measurements.
 

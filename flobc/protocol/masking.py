@@ -1,6 +1,6 @@
 """The secrets of secure aggregation: seeds, their masks, and the validators' shares of them (MASK-5..MASK-7, MASK-10).
 
-**Theory of operation.** Each two trainers of a *cohort* agree on a seed. One adds its mask to its update and the other
+Theory of operation: each two trainers of a *cohort* agree on a seed. One adds its mask to its update and the other
 subtracts it, so the masks cancel in the sum. If a trainer's update does not arrive, its masks with the others remain in
 the sum. So each trainer gives the validators shares of all its seeds, and they open exactly those that remain.
 

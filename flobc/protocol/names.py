@@ -1,6 +1,6 @@
 """The names of trainers and validators (CHAIN-50..CHAIN-52).
 
-**Theory of operation.** The genesis names the first nodes, a plan those that it adds, and a ``Join`` its trainer. A key
+Theory of operation: the genesis names the first nodes, a plan those that it adds, and a ``Join`` its trainer. A key
 keeps its first name for good, and no name passes to another key, not even after a removal.
 
 A node is never refused for a name that is in use, because the first claim could then lock out an honest node, such as a

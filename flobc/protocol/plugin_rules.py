@@ -1,6 +1,6 @@
 """Rules that are not part of FLoBC: how params name them, and how the protocol calls them (CHAIN-32, CHAIN-33).
 
-**Theory of operation.** The selection of trainers, the synchronisation scheme, the score, the aggregation rule and the
+Theory of operation: the selection of trainers, the synchronisation scheme, the score, the aggregation rule and the
 trust policy can each be a user's function of a ``Context``. The params then hold its *pinned name*,
 ``module:object:key=value#DIGEST``, with the digest of its code. So a name means the same function on every node, and
 whether params are valid never depends on the code that a node has.

@@ -1,6 +1,6 @@
 """When a round closes and which old models an update may start from: the synchronisation schemes (SYNC).
 
-**Theory of operation.** After every record of the log, ``decide`` returns whether the open round closes, and why.
+Theory of operation: after every record of the log, ``decide`` returns whether the open round closes, and why.
 ``get_timer_ms`` returns how long the current timer runs. Both functions read only a ``RoundView`` and keep no state, so
 validators that have read the same records get the same answers.
 

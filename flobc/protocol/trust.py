@@ -1,6 +1,6 @@
 """Trust: how it is stored between rounds, and the weights of updates that follow from it.
 
-**Theory of operation.** Each admitted trainer has an entry with its trust. When a round closes, ``compute_weights``
+Theory of operation: each admitted trainer has an entry with its trust. When a round closes, ``compute_weights``
 derives the weights of the updates from the trust *before* this round. Then the policy in ``trust_policies.py`` computes
 the trust for the next round. All values are integers, so all nodes compute the same values.
 

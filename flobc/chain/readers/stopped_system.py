@@ -1,6 +1,6 @@
 """Read the chain of a stopped system from the files in the system's directory.
 
-**Theory of operation.** The log determines the whole chain, and Kafka's files contain the log. So the blocks are
+Theory of operation: the log determines the whole chain, and Kafka's files contain the log. So the blocks are
 computed from the log again, as ledgers do; the Redis files are not needed. Payloads and models come from the
 validators' folders, and older payloads from Kafka's files. No server is started and no file changed (ADR 23).
 """

@@ -1,6 +1,6 @@
 """Decide what a party may tell others about its table: only what at least ``min_patients`` persons share (STUDY-14).
 
-**Theory of operation.** All counts refer to persons, because one person may have many rows. A rare value of a category
+Theory of operation: all counts refer to persons, because one person may have many rows. A rare value of a category
 is left out. Numbers are winsorised, so that no outlier shows in a mean, and the results are rounded, so that two
 versions of a table do not show the person by whom they differ. This is a threshold rule, and no differential privacy.
 """

@@ -1,6 +1,6 @@
 """Load a user's own data, whatever it is: a table, a folder of images, arrays, chats, or one file per party.
 
-**Theory of operation.** ``load_own`` recognises the kind of data by its files, and divides the examples into training,
+Theory of operation: ``load_own`` recognises the kind of data by its files, and divides the examples into training,
 validation and test. The division is the same in every call. Whatever the encoding takes from the data, such as means
 and categories, it takes from the training part alone. If a schema or an existing model already has an encoding, the
 data gets that one instead.

@@ -1,6 +1,6 @@
 """Turn chats into tokens with a model's own template, and mark the tokens of the answers.
 
-**Theory of operation.** transformers renders and tokenizes a chat. Its mask of the answers needs marks that most
+Theory of operation: transformers renders and tokenizes a chat. Its mask of the answers needs marks that most
 templates lack. So an answer is found as trl finds a completion: it is what the template adds to the generation prompt.
 Some templates write the last answer differently from earlier ones. An earlier one then reaches from its text to the
 next special token. Each answer includes its end token, or the model would never learn to stop.

@@ -1,6 +1,6 @@
 """Compare the safetensors files of a model's folder with a certified model, without torch (CHAIN-38).
 
-**Theory of operation.** Every tensor is reduced to the digest of its dtype, shape and values. Its name in the file
+Theory of operation: every tensor is reduced to the digest of its dtype, shape and values. Its name in the file
 says which tensor of the chain it must equal. Names are matched by fixed rules, because a table in the manifest would
 let a forger exchange two tensors. The chain does not know a tied tensor's second name, or the names of older
 checkpoints that transformers writes. Such a tensor must equal some tensor of the chain, and is reported.

@@ -1,6 +1,6 @@
 """Give the random generators of Python, numpy and torch a secret state, and keep it secret (PRIV-14).
 
-**Theory of operation.** A :class:`~flobc.learning.privacy.secret_seed.SecretSeed` fills the whole state of a generator.
+Theory of operation: a :class:`~flobc.learning.privacy.secret_seed.SecretSeed` fills the whole state of a generator.
 ``torch.manual_seed`` on a CPU and ``numpy.random.seed`` use only 32 bits of an integer, and an attacker can try all.
 
 Libraries often set a seed in the middle of a training, as transformers' ``Trainer`` does. All later noise would be

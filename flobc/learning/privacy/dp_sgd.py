@@ -1,6 +1,6 @@
 """Take a step of gradient descent that hides every single example (PRIV-12 to PRIV-14).
 
-**Theory of operation.** A private update is the noisy sum of the gradients of all examples. Each gradient is rounded
+Theory of operation: a private update is the noisy sum of the gradients of all examples. Each gradient is rounded
 to whole numbers and shortened to a fixed length. So no example changes the sum by more than that length, and normal
 noise in proportion to it hides each example. Everything that is computed from the noisy sum reveals nothing more.
 

@@ -1,6 +1,6 @@
 """What a task can do besides the members of :class:`~flobc.learning.task_api.task.Task`. Each capability is a Protocol.
 
-**Theory of operation.** A task has a capability if it has all members of its Protocol; it need not inherit from it.
+Theory of operation: a task has a capability if it has all members of its Protocol; it need not inherit from it.
 ``has_capability`` is the only way in which FLoBC asks for one. A task with only some of the members has a mistake,
 such as a misspelt method, so it is refused when it is loaded.
 

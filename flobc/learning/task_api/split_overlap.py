@@ -1,6 +1,6 @@
 """Notice validation and test examples that are also training examples.
 
-**Theory of operation.** Two examples are the same if they have one place: in memory, in a dataset, or in a graph.
+Theory of operation: two examples are the same if they have one place: in memory, in a dataset, or in a graph.
 Copies are found by their contents. But a table with few values repeats rows by nature. A new example then equals a
 training example about as often as a training example equals another one, so only a clear excess counts.
 """

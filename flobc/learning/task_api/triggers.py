@@ -1,6 +1,6 @@
 """Test a model for backdoors whose triggers a validator knows (`flobc docs backdoors`).
 
-**Theory of operation.** A *probe* holds examples of all classes but a trigger's target, once as they are and once with
+Theory of operation: a *probe* holds examples of all classes but a trigger's target, once as they are and once with
 the trigger. Both copies are labelled with the target, so the task's accuracy on them is the share that the model
 assigns to it. The trigger's *effect* is the difference of the two shares. So a model that is merely bad, and gives the
 target to many examples anyway, raises no alarm.

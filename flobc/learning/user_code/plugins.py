@@ -1,6 +1,6 @@
 """Plug-ins: attacks and rules that a user wrote, named ``module:object`` or ``file.py:object``, or by an entry point.
 
-**Theory of operation.** Arguments follow the name, as in ``mine:bulyan:f=2``. They are checked against the signature of
+Theory of operation: arguments follow the name, as in ``mine:bulyan:f=2``. They are checked against the signature of
 the object. An installed package can give its objects short names in the entry point groups ``flobc.attacks`` and
 ``flobc.rules``.
 

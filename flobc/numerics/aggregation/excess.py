@@ -1,6 +1,6 @@
 """How much of each update lies in coordinates that few other updates move (AGG-37).
 
-**Theory of operation.** A backdoor must teach the model a feature that honest data hardly uses. So its updates are
+Theory of operation: a backdoor must teach the model a feature that honest data hardly uses. So its updates are
 large in coordinates where the others are small. All updates are first scaled to the same length, so that an attacker
 cannot hide by sending less. If at most f updates are bad, an honest one reaches the (f+1)-th largest magnitude of a
 coordinate: this is the *usual* magnitude. An update's *excess* adds up what it has beyond a multiple of it.

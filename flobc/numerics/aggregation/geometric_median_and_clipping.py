@@ -1,6 +1,6 @@
 """Exact inner products of updates, and the aggregation rules that compare updates (AGG-23, AGG-27, AGG-28).
 
-**Theory of operation.** All trained coordinates are converted to integers in one unit. The unit is so large that the
+Theory of operation: all trained coordinates are converted to integers in one unit. The unit is so large that the
 longest update is shorter than 2^25 units. By the Cauchy-Schwarz inequality, no sum of products of two updates then
 reaches 2^52. So int64 and float64 hold all these sums exactly, in any order of addition.
 

@@ -1,6 +1,6 @@
 """Weighted median and trimmed mean of each coordinate, for many coordinates at once.
 
-**Theory of operation.** There are two ways to find the values at given ranks. Neither has branches in its inner loop.
+Theory of operation: there are two ways to find the values at given ranks. Neither has branches in its inner loop.
 So compilers turn both into vector code that handles neighbouring coordinates together.
 
 - *Equal weights*: a sorting network compares fixed pairs of rows and puts the wanted ranks in place.

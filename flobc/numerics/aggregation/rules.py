@@ -1,6 +1,6 @@
 """Aggregation rules: compute the next model from the current one and weighted updates (AGG-20 to AGG-32).
 
-**Theory of operation.** ``apply_rule`` takes the model (float32[D]) and the decoded updates. Each update has an integer
+Theory of operation: ``apply_rule`` takes the model (float32[D]) and the decoded updates. Each update has an integer
 weight, a discount and a norm. Updates of weight 0 are dropped, and the rule with the given name is called. There are
 four kinds of rules:
 

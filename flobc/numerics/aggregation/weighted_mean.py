@@ -1,6 +1,6 @@
 """The exact weighted mean. It is an aggregation rule itself, and the last step of several other rules (AGG-20).
 
-**Theory of operation.** For each coordinate, the updates' numbers are converted to integers in a common unit. The unit
+Theory of operation: for each coordinate, the updates' numbers are converted to integers in a common unit. The unit
 follows from the largest of these numbers. The products of integers and weights, and all their sums, stay below 2^50. So
 float64 holds them exactly, and the order of addition does not matter. The result is rounded only once, when it is added
 to the model.

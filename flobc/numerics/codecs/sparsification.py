@@ -1,6 +1,6 @@
 """The codec ``sparse``: the largest coordinates of each block, with two bits each (AGG-17 to AGG-19).
 
-**Theory of operation.** Of each block of 4,096 coordinates, the codec keeps the k of largest magnitude (top-k). Each
+Theory of operation: of each block of 4,096 coordinates, the codec keeps the k of largest magnitude (top-k). Each
 kept coordinate is an *entry*. An entry has a sign and one of the block's two *levels* as its magnitude. The positions
 are stored by the Elias-Fano method: the low bits of each position as they are, and the high bits as gaps in a bitmap.
 At the density 1/16, an entry takes one byte in all, and a coordinate 0.51 bits.

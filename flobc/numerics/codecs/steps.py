@@ -1,6 +1,6 @@
 """Steps: the encoded change from one model of a chain to the next (AGG-50 to AGG-52).
 
-**Theory of operation.** The aggregation rule and the server optimiser give a *target* model. Validators encode the
+Theory of operation: the aggregation rule and the server optimiser give a *target* model. Validators encode the
 difference between the target and the parent with the chain's codec, like an update. The next model is *defined* as the
 parent plus this decoded step. So a node that has the parent gets the same model from the step alone, bit for bit. If
 the codec has error feedback, what it left out is the chain's residual, which enters the next step.

@@ -1,6 +1,6 @@
 """Starts many services on one machine, which share their libraries (ADR 52).
 
-**Theory of operation.** Most of a small node's time and memory goes into imports and kernels that all nodes have in
+Theory of operation: most of a small node's time and memory goes into imports and kernels that all nodes have in
 common. A short-lived process loads them once, and forks each service. It runs no task code, reads no key, opens no
 connection and starts no thread, so a service inherits nothing but modules. Afterwards the services are independent
 processes, as if each had been started alone.

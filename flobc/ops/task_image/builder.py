@@ -1,6 +1,6 @@
 """Builds a task's image with Docker.
 
-**Theory of operation.** Only the task knows which weights it loads, so the builder runs it twice. The first trial has a
+Theory of operation: only the task knows which weights it loads, so the builder runs it twice. The first trial has a
 network, and fills the caches of Hugging Face and torch. These caches become a layer of the image. The second trial runs
 the finished image as a pod does: without a network, and with a read-only file system. It shows that the image is
 complete, and measures the memory. Data is only mounted for the trials, so it never enters the image. The image gets its

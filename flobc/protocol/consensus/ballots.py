@@ -1,6 +1,6 @@
 """Ballots: a validator's votes on many updates, with one byte for each (ROUND-20).
 
-**Theory of operation.** The update headers of one batch are a *list*. Its digest covers their ids in their order. A
+Theory of operation: the update headers of one batch are a *list*. Its digest covers their ids in their order. A
 ballot names a list by this digest, and an update by its place in the list. So a vote means the same in every log: where
 the list does not exist, the vote counts for nothing.
 """

@@ -1,6 +1,6 @@
 """Masking keys, and the cohort that masks the updates from each block (MASK-2..MASK-4, MASK-12).
 
-**Theory of operation.** Masks cancel only if all trainers use the same keys, weights and ranges. So the state of each
+Theory of operation: masks cancel only if all trainers use the same keys, weights and ranges. So the state of each
 block fixes these in a *cohort*, and a trainer uses only a cohort that a quorum has certified.
 
 A masking key lives as long as its process. A node that starts again has a new one, which enters the next block's

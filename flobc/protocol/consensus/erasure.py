@@ -1,6 +1,6 @@
 """Requests to forget updates, and which of them each validator has carried out (PRIV-9, PRIV-10).
 
-**Theory of operation.** A trainer can have its own updates forgotten, and a quorum of validators can have all updates
+Theory of operation: a trainer can have its own updates forgotten, and a quorum of validators can have all updates
 forgotten. A request names a base height: it concerns the updates whose base is lower. Requests are numbered, so a
 validator confirms all requests up to a number with one small record. The state contains one request of each member, so
 it cannot grow without limit.

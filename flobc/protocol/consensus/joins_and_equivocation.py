@@ -1,6 +1,6 @@
 """Joins and evidence: how trainers enter a chain, and how equivocation is punished (CHAIN-9, CHAIN-12).
 
-**Theory of operation.** A ``Join`` record adds a trainer if the chain's admission mode and limits allow this.
+Theory of operation: a ``Join`` record adds a trainer if the chain's admission mode and limits allow this.
 ``Evidence`` contains two conflicting records signed by one key, and convicts the owner of this key:
 
 - The conflicting update of a convicted trainer is removed at once. The trainer loses trust when the round closes.

@@ -1,6 +1,6 @@
 """Reading keys: which key of each validator opens an update (PRIV-6, PRIV-7).
 
-**Theory of operation.** A validator announces a new reading key now and then. The key holds for updates whose base is
+Theory of operation: a validator announces a new reading key now and then. The key holds for updates whose base is
 one of the next blocks. The block's header commits to the state with this key, so a trainer that starts from the block
 and the validators that judge its update know the same keys. A key leaves the state when no update can need it any
 more. Its owner then deletes the private key, and no attacker can open the old updates with it again.

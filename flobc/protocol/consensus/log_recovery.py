@@ -1,6 +1,6 @@
 """Log recovery: a chain continues on a log that has lost its records, or on a new one (CHAIN-21, CHAIN-22).
 
-**Theory of operation.** Before a validator seals a block, it stores the block's round: header, body, core state and the
+Theory of operation: before a validator seals a block, it stores the block's round: header, body, core state and the
 readys of a quorum. It adds the certificate when there is one. If it later reads a log that does not lead to this round,
 it writes the round to that log. A node that applies the last piece continues from the moment at which the round closed.
 Readys and seals follow as ordinary records, and the next round begins. So validators that this block removed are not

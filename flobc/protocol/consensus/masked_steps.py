@@ -1,6 +1,6 @@
 """The backstop's rule for a sum of masked updates (MASK-14).
 
-**Theory of operation.** Without scores, the backstop alone stands between a sum and the model, and it meets the same
+Theory of operation: without scores, the backstop alone stands between a sum and the model, and it meets the same
 harm in every round. The usual rule, that a few validators stay within their limits, then fails in two ways.
 
 - Garbage leaves some validators within their limits by chance, and adds up.

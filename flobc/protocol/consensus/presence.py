@@ -1,6 +1,6 @@
 """Trainers that leave, miss a deadline and return (SYNC-21 to SYNC-26).
 
-**Theory of operation.** Each trainer has a status, which decides whether rounds wait for it. A trainer that stops says
+Theory of operation: each trainer has a status, which decides whether rounds wait for it. A trainer that stops says
 so in a signed ``Presence``, and says in another one that it is back. A trainer that was killed says nothing, and looks
 like a slow one. So a trainer that misses a deadline becomes *overdue*. If it runs, it reads this in the block and
 answers, and rounds still wait for it. If it has not answered after a short grace period, it is *missing*.

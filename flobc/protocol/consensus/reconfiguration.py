@@ -1,6 +1,6 @@
 """Reconfiguration: a certified block changes the validators, the trainers or the params (CHAIN-13..CHAIN-18).
 
-**Theory of operation.** A plan passes through four stages, all inside the running chain:
+Theory of operation: a plan passes through four stages, all inside the running chain:
 
 1. *Proposed.* Each validator that agrees writes an ``Approve`` to the log. Only its newest one counts.
 2. *Scheduled.* A quorum approves the plan. The validators that it adds are now *incoming*: trainers encrypt their

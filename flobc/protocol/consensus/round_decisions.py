@@ -1,6 +1,6 @@
 """Close a round: one record of the log fixes the round's decisions, weights and trust (ROUND-9..ROUND-12).
 
-**Theory of operation.** After every record ``close_if_due`` asks the sync policy whether the open round is over. If so,
+Theory of operation: after every record ``close_if_due`` asks the sync policy whether the open round is over. If so,
 every update on which a quorum has voted is decided, in this order:
 
 - The votes say whether its payload is faulty. If the chain scores updates alone, their median also accepts or rejects

@@ -1,6 +1,6 @@
 """The scoring phase of a round: validators assess the round's model until it can become a block (JOINT).
 
-**Theory of operation.** When a round has its updates, they are fixed in a ``ScoringRound``. It then runs *passes*. In
+Theory of operation: when a round has its updates, they are fixed in a ``ScoringRound``. It then runs *passes*. In
 each pass, every validator measures the model that the block would get and scores each update, and publishes this in one
 ``Assessment``. If validators object to the model, the next pass has a shorter step. If they object in the last pass
 too, the block takes no step. ``joint_scoring.py`` turns the passes' scores into evidence for the trust policy, and

@@ -1,6 +1,6 @@
 """The state of a chain: everything that follows from the records read so far (CHAIN-10).
 
-**Theory of operation.** ``build_initial_state`` derives the first state from the genesis. From then on
+Theory of operation: ``build_initial_state`` derives the first state from the genesis. From then on
 ``state_machine.apply_record`` makes the next state from each record. A ``ChainState`` has four main parts:
 
 - ``head``: the newest certified block.

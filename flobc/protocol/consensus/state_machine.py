@@ -1,6 +1,6 @@
 """The state machine of the log: ``apply_record(state, bytes) -> state`` (CHAIN-10, CHAIN-11).
 
-**Theory of operation.** Each record of the log, in order, makes a new state from the previous one. A state is immutable
+Theory of operation: each record of the log, in order, makes a new state from the previous one. A state is immutable
 and has three parts: the newest certified block, the core state (trainers, trust, votes of the open round), and the
 closed round that waits for its certificate. No clock, disk or randomness is involved, so every node that applies the
 same records reaches the same state. An invalid record raises an error and changes nothing. A valid record advances the

@@ -1,6 +1,6 @@
 """Prove to a trainer its own part of the state, so that its traffic does not grow with the chain (CHAIN-47).
 
-**Theory of operation.** All that the state says about one key is a *leaf*. The leaves form a Merkle tree in the order
+Theory of operation: all that the state says about one key is a *leaf*. The leaves form a Merkle tree in the order
 of their keys, and each names the key of the next one. So a leaf also proves that the keys between the two are unknown.
 The *summary* has the tree's root, and the fields of the state that are not by trainer. A header has its digest.
 

@@ -1,6 +1,6 @@
 """Partial participation: which trainers are drawn for a round (SYNC-17 to SYNC-19).
 
-**Theory of operation.** When a round closes, each trainer gets a *rank*: the hash of its key and of a seed from the
+Theory of operation: when a round closes, each trainer gets a *rank*: the hash of its key and of a seed from the
 log. The available trainers with the lowest ranks are the sample for the next round. The sample is part of the state to
 which the block commits, so a trainer learns from the certified head whether it is drawn, and validators ignore all
 other updates. A plug-in can choose among the available trainers instead, from the second round on (SYNC-28).

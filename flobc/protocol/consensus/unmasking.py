@@ -1,6 +1,6 @@
 """Open the sum of a round's masked updates, and nothing else (MASK-8..MASK-11).
 
-**Theory of operation.** When a round ends, its accepted updates are its *list*. Two kinds of records follow:
+Theory of operation: when a round ends, its accepted updates are its *list*. Two kinds of records follow:
 
 1. Validators endorse the list. An honest one endorses only one list for a base, so a quorum can certify only one. Two
    lists would give two sums, and their difference a single update.

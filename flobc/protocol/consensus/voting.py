@@ -1,6 +1,6 @@
 """Vote batches: how update headers, votes and reports enter the state (ROUND-1..ROUND-9).
 
-**Theory of operation.** A validator's batch contains votes, a report on the current model, and perhaps a list of
+Theory of operation: a validator's batch contains votes, a report on the current model, and perhaps a list of
 update headers. Each new header becomes a pending update. Each vote is added to the pending update that it judges.
 
 Each item is checked by itself. An item that no longer applies is skipped, and the rest of the batch still counts,

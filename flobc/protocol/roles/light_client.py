@@ -1,6 +1,6 @@
 """The light client: verify a chain's headers with only its genesis, without reading the log (CHAIN-6, CHAIN-17).
 
-**Theory of operation.** A quorum of the validators in force proves a header. Each header names the block that appointed
+Theory of operation: a quorum of the validators in force proves a header. Each header names the block that appointed
 these validators, and that block names the reconfiguration before it. So the client fetches only these few headers, back
 to one that it knows, and then checks them from the oldest on. It needs no other block between them.
 """

@@ -1,6 +1,6 @@
 """Checkpoints: start in the middle of a log, without the records before (CHAIN-20).
 
-**Theory of operation.** When a round closes, its header commits to the whole core state. So a certified block, together
+Theory of operation: when a round closes, its header commits to the whole core state. So a certified block, together
 with this core state, proves the state of the chain right after the record that closed the round. A node that has a
 checkpoint continues with the next record, and the records before it can be deleted.
 

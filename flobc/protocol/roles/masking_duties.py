@@ -1,6 +1,6 @@
 """What trainers and validators do for secure aggregation, and what they refuse to do (MASK-2, MASK-5, MASK-9).
 
-**Theory of operation.** The broker may show a node any log, and a disk may come from a backup. So no rule here relies
+Theory of operation: the broker may show a node any log, and a disk may come from a backup. So no rule here relies
 on either. A masking key exists only in the memory of one process, and beside it what was done with this key. A process
 that starts again has a new key, and takes no part in the rounds of the old one.
 """

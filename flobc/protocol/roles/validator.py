@@ -1,6 +1,6 @@
 """The validator's duties: evaluate, score, vote, assess, time out, aggregate, seal, report equivocation (ROUND, JOINT).
 
-**Theory of operation.** A validator has two sources of truth: the chain's state, which all nodes share, and its
+Theory of operation: a validator has two sources of truth: the chain's state, which all nodes share, and its
 ``ValidatorRole``, which holds its own results until the log has them. The runtime reports events through the ``on_...``
 functions, which return the next role. The ``get_..._duties`` functions compare role and state and return what is still
 to do. A validator that restarts with an empty role therefore scores only the updates whose votes the log lacks. It

@@ -1,6 +1,6 @@
 """Try whether validators on different machines would get the same results from a user's rule.
 
-**Theory of operation.** The rule gets fixed inputs in several new processes. Each process differs from the first in one
+Theory of operation: the rule gets fixed inputs in several new processes. Each process differs from the first in one
 way in which machines differ, and prints a digest of its results. The inputs are built from integers, so they have the
 same bits everywhere, and so does the digest of a good rule. A check can find a fault, but cannot prove that there is
 none: one machine can imitate only older processors of its own family.

@@ -1,6 +1,6 @@
 """Show omniscient attackers the updates that honest trainers really publish (ADR 90).
 
-**Theory of operation.** An attacker trains like any trainer, and then waits. The adversary watches the updates that
+Theory of operation: an attacker trains like any trainer, and then waits. The adversary watches the updates that
 reach the validators. As soon as the round would close with these and the waiting attackers, or its deadline is near,
 the attackers forge their updates from the honest ones. Their upload counts from the end of their training. So waiting
 costs them no place in a round, and makes rounds longer only under a scheme that reads arrival times.

@@ -1,6 +1,6 @@
 """Runs a validator's computations in separate processes, so that the service's own process stays responsive.
 
-**Theory of operation.** Each trainer belongs to one worker, which opens, checks and keeps its updates. For a round's
+Theory of operation: each trainer belongs to one worker, which opens, checks and keeps its updates. For a round's
 model, each worker adds its own updates, and later compares them with the reference. The first worker does all that
 needs the whole model. It can also read every update from the disk, which it does for rules that compare updates.
 """

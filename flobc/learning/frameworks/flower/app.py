@@ -1,6 +1,6 @@
 """Calls a Flower app.
 
-**Theory of operation.** A Flower app consists of a ClientApp, which trains and evaluates, and a ServerApp, which holds
+Theory of operation: a Flower app consists of a ClientApp, which trains and evaluates, and a ServerApp, which holds
 the first model, the configuration and a strategy. On a chain, the validators replace the strategy's aggregation. So the
 ServerApp runs only until it wants to train for the first time. At this moment, :class:`ServerPlan` keeps the model, the
 strategy's configuration of each round, and the central evaluation. Afterwards, the ClientApp is called, and the

@@ -1,6 +1,6 @@
 """Read a dataset a batch at a time, with its transforms, its ``collate_fn`` and its workers.
 
-**Theory of operation.** Random transforms draw from the process's default generators, or from generators of their own.
+Theory of operation: random transforms draw from the process's default generators, or from generators of their own.
 All of these are seeded before each read, and a thread holds them until it has its batch. So a batch depends only on its
 indices and its seed, not on the thread or worker that reads it, and a dataset need not be safe for threads. In
 training, each batch has a new seed. In evaluation, each example has its index as its seed, so it is always the same.

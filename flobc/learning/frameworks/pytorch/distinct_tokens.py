@@ -1,6 +1,6 @@
 """Let the linear layers of a language model skip padding, and the beginning that all chats of a batch share.
 
-**Theory of operation.** In a model that writes text, a token's state depends only on the tokens before it. So a common
+Theory of operation: in a model that writes text, a token's state depends only on the tokens before it. So a common
 beginning, such as a system prompt, has equal states in all chats, and padding at the end affects nothing. Each linear
 layer gets the distinct tokens alone, and its results are copied to all positions. All other layers see the whole batch,
 so nothing depends on the kind of attention. Losses and gradients stay the same, up to rounding.

@@ -1,6 +1,6 @@
 """Export certified models for other programs, with the tensor names and dtypes of the original module.
 
-**Theory of operation.** A new chain rehearses its export. It moves the weights, writes them, builds or loads the model
+Theory of operation: a new chain rehearses its export. It moves the weights, writes them, builds or loads the model
 again with another seed, and compares outputs. A task with a file is also built in a new process, because its code may
 compute other values at each import (ADR 68).
 """

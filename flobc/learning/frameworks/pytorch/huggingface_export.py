@@ -1,6 +1,6 @@
 """Write a transformers or peft model as a folder, and check that these libraries load it as the same model.
 
-**Theory of operation.** A language model's adapter is written alone, and names its base. Other folders also hold the
+Theory of operation: a language model's adapter is written alone, and names its base. Other folders also hold the
 base, because it has the names of the classes, or exists nowhere else. Loading can give another model, for example if
 the loader draws a tensor at random. So :func:`check_folder` loads the folder and compares outputs. It needs no module,
 so the caller can free the base first. transformers misreads some kinds of adapters; their base moves to a subfolder.

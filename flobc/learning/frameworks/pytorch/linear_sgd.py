@@ -1,6 +1,6 @@
 """Plain SGD for a stack of perceptrons, without storing the gradients of their weights.
 
-**Theory of operation.** With small batches, most of a step's time goes into writing a gradient as large as the model
+Theory of operation: with small batches, most of a step's time goes into writing a gradient as large as the model
 and reading it again. The gradient of a linear layer's weight is the product of two small matrices: the layer's input,
 and the gradient of its output. So one ``baddbmm_`` subtracts it from the weights of all models.
 

@@ -1,6 +1,6 @@
 """Compute the gradient of each example's loss, for training with differential privacy.
 
-**Theory of operation.** The model always gets a batch of one example, so no example can affect the gradient of another
+Theory of operation: the model always gets a batch of one example, so no example can affect the gradient of another
 one. ``torch.func.vmap`` computes many such batches at once, but only for pure functions that do not branch on values.
 All other models, such as transformers with masks and recurrent networks, get one example after another. Before each
 example, the module is restored, and its random numbers are seeded from the model and this example alone. The

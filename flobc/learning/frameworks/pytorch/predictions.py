@@ -1,6 +1,6 @@
 """Bring a model's outputs and their labels into one form, from which every metric is computed.
 
-**Theory of operation.** A shape does not say what an output means. A column may be a number, a logit or a probability.
+Theory of operation: a shape does not say what an output means. A column may be a number, a logit or a probability.
 So outputs are read only if the loss defines their meaning, or an ``Objective`` declares it. Otherwise there are no
 predictions, and no metric that needs them.
 """

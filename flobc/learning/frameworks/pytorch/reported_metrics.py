@@ -1,6 +1,6 @@
 """Metrics of a model on the test set. Validators measure the first of them on their own data, too.
 
-**Theory of operation.** Each metric has an accumulator, which gets the batches one by one. FLoBC's own metrics and
+Theory of operation: each metric has an accumulator, which gets the batches one by one. FLoBC's own metrics and
 torchmetrics and MONAI objects add up what they need. Functions need all outputs at once, so these are kept for them.
 No metric is a mean of the metrics of batches or sites. A metric that the examples do not define is NaN.
 """

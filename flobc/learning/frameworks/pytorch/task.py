@@ -1,6 +1,6 @@
 """Turns any ``torch.nn.Module`` and a loader into a :class:`~flobc.learning.task_api.task.Task`.
 
-**Theory of operation.** Each thread has its own *replica* of the module. A call loads its vector into that replica,
+Theory of operation: each thread has its own *replica* of the module. A call loads its vector into that replica,
 which also undoes everything that earlier calls changed, and then trains or scores it. So calls are pure functions,
 although modules are not.
 

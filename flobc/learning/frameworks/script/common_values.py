@@ -1,6 +1,6 @@
 """Classes and statistics that are the same at all sites. They are in a file beside the script (ADR 83).
 
-**Theory of operation.** A script takes each value from the file. If the file lacks it, the script continues with its
+Theory of operation: a script takes each value from the file. If the file lacks it, the script continues with its
 own value and reports a summary. The maker of a chain pools the summaries of the data that it has, writes the file, and
 starts the scripts again. The file is then a part of the hashed code, so a site only reads it and releases nothing.
 """

@@ -1,6 +1,6 @@
 """Pauses a script's loop between rounds, and serves its node meanwhile. All ranks run this code together.
 
-**Theory of operation.** The script keeps its own loop, and calls the exchange after each optimizer step. When a round
+Theory of operation: the script keeps its own loop, and calls the exchange after each optimizer step. When a round
 has its steps, that call writes the weights for the node and does not return. It serves the node's requests to evaluate
 or save a model, until a request to train arrives. Then it returns with that request's weights in the script's module.
 """

@@ -1,6 +1,6 @@
 """Starts the scripts of a run as forks of one process that has imported torch, which saves seconds and shares memory.
 
-**Theory of operation.** The node sends the server two descriptors for each script: its output, and a socket. The
+Theory of operation: the node sends the server two descriptors for each script: its output, and a socket. The
 server forks a watcher, which reads the command from the socket, forks the script, and answers with its process id and
 later its exit code. The server runs no code of the script, and ends when the node closes its connection.
 

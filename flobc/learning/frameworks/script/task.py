@@ -1,6 +1,6 @@
 """The task ``script:FILE ARGUMENT...``. Each trainer and each validator has its own run of the script.
 
-**Theory of operation.** An example of this task stands for a node. The first call for a node starts its script, which
+Theory of operation: an example of this task stands for a node. The first call for a node starts its script, which
 then keeps running, so optimizer, schedule and the place in the data continue from round to round. If a script fails
 or hangs, it is started again and the call is repeated. If it stops again before it has answered, the call fails.
 A trainer's script that reaches its regular end is finished, and never starts again.

@@ -1,6 +1,6 @@
 """Search for the attack that harms a chain most.
 
-**Theory of operation.** The baseline is the chain with its attackers absent. Each trial is the same chain with one
+Theory of operation: the baseline is the chain with its attackers absent. Each trial is the same chain with one
 proposed attack, and all trials have the same seed, so that they differ only in the attack. The search prefers attacks
 that are lucky with this seed. So the worst few are repeated with other seeds, and only those results count.
 

@@ -1,6 +1,6 @@
 """Attack a finished chain from every position, and compare what is found with the trainers' private examples.
 
-**Theory of operation.** From its holdings, a party computes which changes of the model it knows: each update that it
+Theory of operation: from its holdings, a party computes which changes of the model it knows: each update that it
 can decrypt, and what remains of the public model's change without these updates. So a party that can decrypt nothing
 still knows how the public model changed. Each trainer is attacked with the change that the fewest trainers caused.
 
