@@ -120,7 +120,7 @@ e2e-kind: $(READY) ## the first install and skaffold, on a new kind cluster with
 release-check: $(READY) ## every check that exists; resumes after the parts that have passed; PARTS="soak zoo" chooses
 	@$(BIN)/python -m tools.release_check $(PARTS)
 
-version: $(READY) ## set the version everywhere: make version VERSION=1.2.0
+version: $(READY) ## set the version everywhere: make version VERSION=3.0.0
 	@$(BIN)/python -m tools.version "$(VERSION)"
 
 cluster-tools: $(READY) ## install the programs of that node from conda-forge, with micromamba

@@ -48,7 +48,7 @@ def list_changes(version: str) -> Iterator[tuple[Path, str]]:
         ValueError: If the version is invalid or does not fit the releases, or the changelog has no section for it.
     """
     if not RELEASE.fullmatch(version):
-        raise ValueError(f"{version!r} is not a version; write for example: make version VERSION=1.2.0")
+        raise ValueError(f"{version!r} is not a version; write for example: make version VERSION=3.0.0")
     yield ROOT / RECORD, build_record((ROOT / RECORD).read_text(), version)
 
     changelog = (ROOT / CHANGELOG).read_text()

@@ -1,4 +1,4 @@
-# A tag such as v1.2.0 releases the images, the Helm charts and the Python package of this version (docs/development/releases.md).
+# A tag such as v3.0.0 releases the images, the Helm charts and the Python package of this version (docs/development/releases.md).
 name: release
 on:
   push:

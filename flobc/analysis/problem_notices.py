@@ -210,7 +210,7 @@ def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
         opposed=tuple(decision.trainer for decision in decisions if decision.is_scored and decision.score < 0),
         large_claims=_read_large_claims(params.weights, block),
         losses=read_losses(block),
-        masked_stall=_explain_masked_stall(block),
+        masked_stall=_classify_masked_stall(block),
         has_learnt=_has_learnt(block),
         slowing=slowing,
         progress=read_progress(block, parent_losses),
@@ -283,19 +283,28 @@ def _find_slowing(block: Block) -> dict[bytes, int]:
     return slowing
 
 
-def _explain_masked_stall(block: Block) -> str | None:
-    """Return the key of ``_MASKED_STALLS`` for a round with secure aggregation that changed nothing, or None."""
-    body = block.body
-    if block.header.closing is Closing.KEYS:
-        return "masking_keys" if block.height > 1 else None  # recording the keys in the first block is normal
-    if body.unmasking is None:
-        return "masked_steps" if any(item.reason is Reason.NOT_UNMASKED for item in body.decisions) else None
+def _classify_masked_stall(block: Block) -> str | None:
+    """Return why a round with secure aggregation left the model unchanged, as a key of ``_MASKED_STALLS``.
 
-    # A step can also leave the loss exactly as it was: trainers that report false peak values can widen the range of
-    # the masked numbers until all updates are rounded to 0.
+    Return None if the round changed the model, or if it is normal that it did not.
+    """
+    body = block.body
+
+    # The round closed without a step, to record new masking keys. Every chain does that in its first block.
+    if block.header.closing is Closing.KEYS:
+        return "masking_keys" if block.height > 1 else None
+
+    # No sum was opened. That is a stall only if updates were waiting for it.
+    if body.unmasking is None:
+        has_unopened_updates = any(decision.reason is Reason.NOT_UNMASKED for decision in body.decisions)
+        return "masked_steps" if has_unopened_updates else None
+
+    # A sum was opened, but the backstop cancelled its step, or no validator measured any change of the loss. The latter
+    # happens if trainers overstate their largest values: the masked numbers' range widens until updates round to 0.
+    is_cancelled = block.header.backstop is Backstop.NO_STEP
     measurements = body.passes[-1].measurements.values() if body.passes else ()
-    is_unchanged = all(measurement.model == measurement.parent for measurement in measurements)
-    return "masked_steps" if is_unchanged or block.header.backstop is Backstop.NO_STEP else None
+    has_changed_loss = any(measurement.model != measurement.parent for measurement in measurements)
+    return "masked_steps" if is_cancelled or not has_changed_loss else None
 
 
 def _has_learnt(block: Block) -> bool:

@@ -142,7 +142,7 @@ def resolve(
             validate_same_code(stored_settings.task, genesis.code)
             task = _load_task(stored_settings.task)
             # This refuses values that the task ignores. It runs the task's code, so that code was checked first.
-            _ask_task(task, stored_settings.trainers, user_values)
+            _get_checked_suggestions(task, stored_settings.trainers, user_values)
     else:
         stored_settings = ResolvedSettings()
         values, task = _resolve_new(user_values, task, purpose)
@@ -288,7 +288,9 @@ def _resolve_new(user_values: dict[str, Any], task: Task | None, purpose: Purpos
     if task is None:
         task = _load_task(user_values.get("task", preliminary_values["task"]))
 
-    suggestions = _ask_task(task, preliminary_values["trainers"], user_values, is_private=_is_private(user_values))
+    suggestions = _get_checked_suggestions(
+        task, preliminary_values["trainers"], user_values, is_private=_is_private(user_values)
+    )
     preset = user_values.get("preset") or suggestions.get("preset", DEFAULT)
     reserved_names = _list_reserved(preset, purpose)
     suggestions = {name: value for name, value in suggestions.items() if name not in reserved_names}
@@ -349,7 +351,7 @@ def _list_training(task: Task) -> dict[str, Any]:
     return {name: getattr(task.default_settings, name) for name, item in PARAMETERS.items() if item.group == TRAINING}
 
 
-def _ask_task(task: Task, trainers: int, user_values: Given, *, is_private: bool = False) -> Given:
+def _get_checked_suggestions(task: Task, trainers: int, user_values: Given, *, is_private: bool = False) -> Given:
     """Return the task's suggestions, and refuse a value of the user that the task would ignore."""
     validate_capabilities(task)
     suggestions = task.suggest_settings(trainers) if has_capability(task, SuggestingTask) else Suggestions()
@@ -553,7 +555,7 @@ def _resolve_resumed(
     if "task" in user_values and stored_settings.params.privacy.noise and task is None:
         user_values = {**user_values, "task": privacy_defaults.choose_private_task(user_values["task"])}
 
-    task_edits = {} if task is None else _list_edited_training(task, stored_settings, values, user_values)
+    task_edits = {} if task is None else _find_edited_training(task, stored_settings, values, user_values)
     training_changes = {
         name: value for name, value in user_values.items() if purpose == "run" and PARAMETERS[name].is_steerable
     }
@@ -579,18 +581,21 @@ def _resolve_resumed(
     return values
 
 
-def _list_edited_training(task: Task, stored: ResolvedSettings, values: _Values, user_values: Given) -> dict[str, Any]:
-    """Return the training settings that a run took from its task, and that this task object has changed since.
+def _find_edited_training(task: Task, stored: ResolvedSettings, values: _Values, user_values: Given) -> dict[str, Any]:
+    """Return the task's own training settings that differ from those which a stored run took from it.
 
-    The genesis has no digest of an object's code that would show such an edit.
+    A task that is given as a Python object has no digest of its code, so only this comparison shows an edit.
     """
-    task_settings = _list_training(task)
-    suggestions = _ask_task(task, stored.trainers, user_values)
+    suggestions = _get_checked_suggestions(task, stored.trainers, user_values)
 
     edited_settings = {}
-    for name, value in task_settings.items():
-        if stored.sources.get(name) == TASK and suggestions.get(name, value) != values.by_name[name]:
-            edited_settings[name] = value
+    for name, own_value in _list_training(task).items():
+        if stored.sources.get(name) != TASK:
+            continue
+        # A suggestion replaces the task's own value, so a run that took the suggestion has seen no edit.
+        current_value = suggestions.get(name, own_value)
+        if current_value != values.by_name[name]:
+            edited_settings[name] = own_value
     return edited_settings
 
 
@@ -689,7 +694,7 @@ def change_training(state: ChainState, given: Given, task: Task | None) -> Train
     values.apply(given, GIVEN)
 
     if task is not None:
-        _ask_task(task, len(state.core.trainers), given)
+        _get_checked_suggestions(task, len(state.core.trainers), given)
     _require_read(values, given)
     _validate_training(values.by_name, given)
 

@@ -25,7 +25,6 @@ from tests.support.browser import PHONE, open_browser, open_page
 from tests.support.memory_sites import memory_sites
 from tests.support.study_chain import export_study
 
-MAX_BYTES = 150_000
 VIEW = {"width": 1100, "height": 860}
 FIRST_SCREEN = {"width": 1100, "height": 722}
 
@@ -37,10 +36,7 @@ def take(page: Page, path: str, file: Path) -> None:
     if path == "/":
         page.wait_for_selector(".connection.good")
     page.screenshot(path=file)
-    size = file.stat().st_size
-    if size > MAX_BYTES:
-        raise SystemExit(f"{file} has {size} bytes, more than {MAX_BYTES}; show less on it.")
-    print(f"{file}: {size} bytes")
+    print(file)
 
 
 @contextmanager

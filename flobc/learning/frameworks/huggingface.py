@@ -88,18 +88,30 @@ def build_hugging_face_task(
     checkpoint = None if callable(model) else Checkpoint(str(model), kind, options)
 
     def build() -> nn.Module:
-        base_model, random_tensors = checkpoint.load_model() if checkpoint else (model(), [])  # type: ignore[operator]
+        if checkpoint is None:
+            base_model = model()  # type: ignore[operator]
+            random_tensor_names: list[str] = []
+        else:
+            base_model, random_tensor_names = checkpoint.load_model()
 
-        config = getattr(base_model, "config", None)
-        is_classifier = not hasattr(base_model, "generate")  # only a classifier needs to find the padding in a batch
-        if is_classifier and config is not None and getattr(config, "pad_token_id", 0) is None:
-            end_token_id = config.eos_token_id
-            config.pad_token_id = end_token_id[0] if isinstance(end_token_id, list) else end_token_id
-
-        return base_model if adapter is None else add_adapter(base_model, adapter, random_tensors)
+        _pad_with_end_token(base_model)
+        return base_model if adapter is None else add_adapter(base_model, adapter, random_tensor_names)
 
     default_settings = settings or (FINE_TUNING if adapter is None else ADAPTER_TUNING)
     return TorchTask(name, build, load, default_settings, loss="model", metrics=metrics, tokenizer=tokenizer)
+
+
+def _pad_with_end_token(model: nn.Module) -> None:
+    """Let a classifier without a padding token, such as GPT-2, use its end-of-text token instead.
+
+    A classifier must know that token to find the last real token of each text in a batch.
+    """
+    config: Any = getattr(model, "config", None)
+    is_classifier = not hasattr(model, "generate")
+    lacks_padding_token = hasattr(config, "pad_token_id") and config.pad_token_id is None
+    if is_classifier and lacks_padding_token:
+        end_token_id = config.eos_token_id
+        config.pad_token_id = end_token_id[0] if isinstance(end_token_id, list) else end_token_id
 
 
 class Checkpoint:

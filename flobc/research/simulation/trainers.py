@@ -234,12 +234,12 @@ class Trainers:
         """Stop a trainer when its current training ends."""
         if index in self._awake:
             self._awake[index].is_leaving = True
-            self.rest(index)
+            self.stop_if_leaving(index)
 
-    def rest(self, index: int) -> None:
+    def stop_if_leaving(self, index: int) -> None:
         """Stop a trainer if ``let_sleep`` was called for it and none of its trainings is running."""
         trainer = self._awake.get(index)
-        if trainer is not None and trainer.is_leaving and not trainer.trainings:
+        if trainer is not None and trainer.is_leaving and trainer.num_trainings == 0:
             self.stop(index)
 
     def stop(self, index: int) -> None:
@@ -278,7 +278,7 @@ class _AwakeTrainer(Follower):
     def __init__(self, trainers: Trainers, index: int, state: ChainState, signed: list[UpdateHeader]) -> None:
         self.state = state
         self.clock = NodeClock(trainers.clock, lambda: None)
-        self.trainings = 0
+        self.num_trainings = 0
         self.waited_ms = 0
         self.is_leaving = False
         self._trainers = trainers
@@ -319,28 +319,37 @@ class _AwakeTrainer(Follower):
         return False
 
     def train(self, training: Training, finish: Finish[R], done: Callable[[R | None], None]) -> None:
-        """Add a training to the pool of all trainers. Its duration is drawn for this training."""
-        self.trainings += 1
+        """Add a training to the pool of all trainers, with a randomly drawn duration.
+
+        Args:
+            training: This trainer's model, shard and settings.
+            finish: The function that turns the base model and the trained update into the node's result.
+            done: The node's callback for that result. It gets None if the training gave none.
+        """
+        self.num_trainings += 1
 
         def deliver(result: R | None) -> None:
-            self.trainings -= 1
+            self.num_trainings -= 1
             done(result)
             if self.clock.is_running:
                 self.node.step()
-                self._trainers.rest(self._index)
+                self._trainers.stop_if_leaving(self._index)
 
         duration_ms = self._trainers.speeds.draw_training_ms(self._index, training.seed)
         if self._index in self._trainers.adversary.omniscient:
             # The pool only passes the trained model on. ``finish`` runs later, when the honest updates are known.
-            wait = functools.partial(self._wait, training, finish, deliver)
-            self._trainers.pool.add(training, duration_ms, lambda base, made: (base, made), wait, self._is_running)
+            def pass_on(base: Vector, trained_update: TrainedUpdate) -> tuple[Vector, TrainedUpdate]:
+                return base, trained_update
+
+            hand_to_adversary = functools.partial(self._hand_to_adversary, training, finish, deliver)
+            self._trainers.pool.add(training, duration_ms, pass_on, hand_to_adversary, self._is_running)
         else:
             self._trainers.pool.add(training, duration_ms, finish, deliver, self._is_running)
 
     def _is_running(self) -> bool:
         return self.clock.is_running
 
-    def _wait(
+    def _hand_to_adversary(
         self,
         training: Training,
         finish: Finish[R],

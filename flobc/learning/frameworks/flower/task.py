@@ -104,13 +104,15 @@ class FlowerTask:
     def __init__(self, app: FlowerApp, partitions: int = 0, names: MetricNames | None = None) -> None:
         self.name = app.name
         self._app = app
-        self._names = names or MetricNames()
-        self._fixed_partitions = partitions
+        self._metric_names = names or MetricNames()
 
-        self._partitions = partitions  # if they are not fixed, ``load_partitions`` sets them
+        # Both are numbers of partitions. If the first is 0, ``load_partitions`` sets the second for each chain.
+        self._fixed_partitions = partitions
+        self._partitions = partitions
+
         self._plans: dict[int, ServerPlan] = {}  # by the number of clients
-        self._nodes: list[dict[str, Any]] = []
-        self._has_warned_of_guess = False
+        self._node_configs: list[dict[str, Any]] = []  # Flower's ``node_config`` of each client
+        self._has_warned_of_guessed_loss = False
 
     @property
     def _plan(self) -> ServerPlan:
@@ -217,7 +219,7 @@ class FlowerTask:
             node_configs["data-path"] = np.full(partitions, str(source.directory))
 
         client_examples = Examples(node_configs, np.full(partitions, _AT_CLIENT))
-        self._nodes = _list_nodes(client_examples)
+        self._node_configs = _list_nodes(client_examples)
         return Splits(client_examples, client_examples, Examples(node_configs, np.full(partitions, _AT_SERVER)))
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
@@ -234,7 +236,7 @@ class FlowerTask:
         from flobc.learning.frameworks.flower import record_encoding, strategy_adapter  # noqa: PLC0415 - needs flwr
 
         arrays = self._unpack(vector)
-        node_configs = {strategy_adapter.get_node_id(node["partition-id"]): node for node in self._nodes}
+        node_configs = {strategy_adapter.get_node_id(node["partition-id"]): node for node in self._node_configs}
 
         replies = {}
         with _calling_app(0):
@@ -373,19 +375,19 @@ class FlowerTask:
         if not evaluations:
             raise UsageError(
                 f"Validators score updates by their loss, but {self.name} returns none when it evaluates its model; "
-                f"return a metric named {self._names.loss or 'loss'} from a function with @app.evaluate() in the "
-                "ClientApp, or from evaluate_fn. To use another metric, add loss-metric=NAME after the app's folder."
+                f"return a metric named {self._metric_names.loss or 'loss'} from a function with @app.evaluate() in "
+                "the ClientApp, or from evaluate_fn. To use another metric, add loss-metric=NAME after the app's folder."
             )
 
-        loss_name = self._names.find_loss(evaluations[0])
-        if loss_name is not None and self._names.is_guessed(loss_name) and not self._has_warned_of_guess:
-            self._has_warned_of_guess = True
+        loss_name = self._metric_names.find_loss(evaluations[0])
+        if loss_name is not None and self._metric_names.is_guessed(loss_name) and not self._has_warned_of_guessed_loss:
+            self._has_warned_of_guessed_loss = True
             logger.warning("FLoBC takes the app's metric %s as its loss; loss-metric=NAME chooses another.", loss_name)
         return self._average(evaluations)
 
     def _average(self, parts: Sequence[Metrics]) -> tuple[dict[str, float], int]:
         weights = [count_examples(part) for part in parts]
-        renamed = [self._names.rename(part) for part in parts]
+        renamed = [self._metric_names.rename(part) for part in parts]
         names = dict.fromkeys(name for part in renamed for name in part)
         values = {name: [part.get(name, np.nan) for part in renamed] for name in names}
         return {name: float(np.average(each, weights=weights)) for name, each in values.items()}, sum(weights)
@@ -398,7 +400,7 @@ class FlowerTask:
         for node in nodes:
             instructions = self._get_plan(node["num-partitions"]).get_evaluation(node["partition-id"])
             metrics = self._app.evaluate(arrays, instructions, node, _get_state(states, node))
-            if metrics is None or self._names.find_loss(metrics) is None:
+            if metrics is None or self._metric_names.find_loss(metrics) is None:
                 return []
             parts.append(metrics)
         return parts
@@ -406,7 +408,9 @@ class FlowerTask:
     def _evaluate_at_server(self, arrays: Arrays, number: int, *, needs_loss: bool) -> list[Metrics]:
         """Return the ServerApp's metrics, if they have a loss or, without ``needs_loss``, an accuracy."""
         metrics = self._plan.evaluate_centrally(arrays, number) or {}
-        is_useful = self._names.find_loss(metrics) or (not needs_loss and self._names.find_accuracy(metrics))
+        is_useful = self._metric_names.find_loss(metrics) or (
+            not needs_loss and self._metric_names.find_accuracy(metrics)
+        )
         return [metrics] if is_useful else []
 
     def pack(self, arrays: Mapping[str, npt.NDArray[Any]]) -> Vector:
