@@ -590,9 +590,8 @@ def _get_awaited_trainers(state: ChainState, decided_trainers: set[bytes]) -> tu
     elif state.core.height not in state.core.samples:
         # Trainers that have announced their return are awaited too. Under the scheme ``bsp``, a slow trainer could
         # never become active again if no round waited for its first update.
-        returned_trainers = [
-            key for key, entry in trainers.items() if entry.returns and is_available(state.params, entry)
-        ]
+        params = state.params
+        returned_trainers = [key for key, entry in trainers.items() if entry.returns and is_available(params, entry)]
         if returned_trainers:
             expected_trainers = tuple(sorted({*expected_trainers, *returned_trainers}))
 

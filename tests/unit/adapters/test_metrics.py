@@ -77,6 +77,6 @@ def test_the_code_counts_what_the_catalogue_lists_and_nothing_else() -> None:
         for path in (ROOT / folder).rglob("*.py")
         if path != catalogue
     ]
-    counting = re.compile(r'(?:add|set|observe|set_quantiles|set_tops|set_by_trainer)\(\s*"(flobc_[a-z_]+)"')
+    counting = re.compile(r'(?:add|set|observe|set_quantiles|set_top_shares|set_by_trainer)\(\s*"(flobc_[a-z_]+)"')
     named = {name for text in sources for name in counting.findall(text)}
     assert named == {metric.name for metric in CATALOGUE}

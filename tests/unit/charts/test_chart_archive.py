@@ -13,7 +13,7 @@ def test_the_command_is_one_that_flobc_takes() -> None:
         container = get_pod(render_example(example), "r1-flobc-archive")["containers"][0]
         assert container["command"][:3] == ["python", "-m", "flobc.cli.main"]
         parsed = parse([*container["command"][3:], *container["args"]])
-        assert (parsed["given"], parsed["out"]) == ("r1-flobc-ledger.prod.svc:7000", place)
+        assert (parsed["path_argument"], parsed["out"]) == ("r1-flobc-ledger.prod.svc:7000", place)
         assert parsed["payloads"] is (example == "archive")
 
 

@@ -376,7 +376,8 @@ class FlowerTask:
             raise UsageError(
                 f"Validators score updates by their loss, but {self.name} returns none when it evaluates its model; "
                 f"return a metric named {self._metric_names.loss or 'loss'} from a function with @app.evaluate() in "
-                "the ClientApp, or from evaluate_fn. To use another metric, add loss-metric=NAME after the app's folder."
+                "the ClientApp, or from evaluate_fn. To use another metric, add loss-metric=NAME after the app's "
+                "folder."
             )
 
         loss_name = self._metric_names.find_loss(evaluations[0])
