@@ -16,6 +16,7 @@ from flobc.analysis.problem_notices import KINDS, Kind, Notice, NoticeWatch
 from flobc.analysis.recent_rounds import RecentRounds
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
 from flobc.chain.privacy_spent import compute_spending
+from flobc.learning.user_code.task_names import is_script
 from flobc.ports.ledger_client import TrainerNotice
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import Backstop, Block, Decision, Reason
@@ -331,7 +332,7 @@ class StopHeight:
 
     def note_trainers(self, state: ChainState) -> None:
         """Show the chain as finished while too few trainers have steps left. A new trainer could continue it."""
-        if state.genesis.task.startswith("script:"):  # other trainers never finish, and there may be thousands
+        if is_script(state.genesis.task):  # other trainers never finish, and there may be thousands
             self._meter.set("flobc_finished", int(self._is_reached or is_over(state)))
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads
 from flobc.chain.run_directory import Stores, open_residual_files
-from flobc.host.process_memory import measure_free_bytes
+from flobc.host.process_memory import FLOAT32_BYTES, measure_free_bytes
 from flobc.numerics.thread_pool import available_cores
 from flobc.protocol.genesis import Genesis
 
@@ -32,14 +32,13 @@ TRAINING_COPIES = 6
 """A training needs about as much memory as this many copies of the model: for its weights, their gradient, the state of
 the optimizer, and intermediate results."""
 
-_FLOAT32_BYTES = 4
 
 logger = logging.getLogger(__name__)
 
 
 def count_model_bytes(genesis: Genesis) -> int:
     """Return the size of one model, or of one uncompressed update, in memory."""
-    return _FLOAT32_BYTES * genesis.model.size
+    return FLOAT32_BYTES * genesis.model.size
 
 
 def count_workers(genesis: Genesis) -> int:
