@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Literal, get_args
 
 from flobc.config import value_types
-from flobc.config.value_types import NO_SIZES, NO_TRAINERS, ValueType, choice, names, path, text
+from flobc.config.value_types import NO_COMMON_EXAMPLES, NO_SIZES, NO_TRAINERS, ValueType, choice, names, path, text
 from flobc.config.value_types import sizes as sizes_kind
 from flobc.errors import ParameterError
 from flobc.learning.task_api.train_settings import TrainSettings
@@ -145,6 +145,15 @@ class ResolvedSettings:
         "how to split the validation data among the validators, by the same schemes, or sites: as in a study, "
         "each trainer has its own validator, with data like its own",
         text("a scheme", metavar="SCHEME"),
+    )
+    common_examples: str = _declare(
+        _DATA,
+        NO_COMMON_EXAMPLES,
+        "where to take 5 examples of each class that all validators get, so that one liar cannot mislead them: a file "
+        "or folder in the data's format with its true class shares; from-data: the validation data, which reveals "
+        "these examples, and is the default for shipped tasks; or none",
+        text("a file or folder, from-data or none", metavar="SOURCE"),
+        read_if=(when("scoring", "joint"),),
     )
     training: TrainSettings = field(default_factory=TrainSettings)
     attacks: tuple[str, ...] = _declare(

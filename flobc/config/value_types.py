@@ -318,6 +318,8 @@ def sizes() -> ValueType:
     return ValueType("SIZES", expected, parse)
 
 
+NO_COMMON_EXAMPLES = "none"
+FROM_DATA = "from-data"
 NO_TRAINERS = "none"
 
 

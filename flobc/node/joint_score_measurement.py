@@ -3,6 +3,7 @@
 Theory of operation: the validator evaluates the model that the block would get. It trains this model and its parent
 briefly on its own shard. The sum of the two directions in which they move is the *reference*. An update's score is its
 cosine with the reference: positive if the validator's training does what the update did, and negative if it undoes it.
+For this training only, common examples fill the classes that the shard lacks (:mod:`flobc.node.reference_data`).
 
 The parent is the last round's model. So a pass costs one evaluation and one short training, or two with Adam, however
 many trainers there are. Each update adds only a dot product. A task needs no gradients: only ``train`` is called.
@@ -26,12 +27,14 @@ from flobc.errors import DataError, NotFoundError, TransientError, UsageError
 from flobc.host.process_pool import WorkerDied
 from flobc.learning.task_api.calls import evaluate_many, train_many
 from flobc.learning.task_api.capabilities import LoopDeclaringTask, PartitionedTask, ProcessTask, has_capability
+from flobc.learning.task_api.common_examples import CommonExamples
 from flobc.learning.task_api.task import Evaluation, Examples, Task, TrainSettings, Vector
 from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.learning.task_api.validation_budget import count_reference_steps, get_sample_size, sample_evenly
 from flobc.node.aggregation import Aggregated
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_metric
 from flobc.node.mapped_vectors import release
+from flobc.node.reference_data import ReferenceData
 from flobc.node.seeds import derive_seed
 from flobc.numerics.numba_support import Float64s
 from flobc.protocol.genesis import SCORE_ONE
@@ -52,11 +55,23 @@ class References:
         engine: Has the task, and holds the results between their uses.
         shard: The validator's examples, on which it trains.
         evaluated: The part of the shard on which it measures losses.
+        common_examples: The chain's common examples, which fill the shard's classes, or None.
+
+    Attributes:
+        common_examples: The chain's common examples, also if this validator refuses them, or None.
+        data: The examples of the references.
     """
 
-    def __init__(self, engine: LearningEngine, shard: Examples, evaluated: Examples) -> None:
+    def __init__(
+        self,
+        engine: LearningEngine,
+        shard: Examples,
+        evaluated: Examples,
+        common_examples: CommonExamples | None = None,
+    ) -> None:
         self._engine = engine
-        self._shard = shard
+        self.common_examples = None if common_examples is None else common_examples.examples
+        self.data = ReferenceData(engine.task, engine.genesis, shard, common_examples)
         self._evaluation_examples = evaluated
         self._sample_size = None if has_capability(engine.task, PartitionedTask) else get_sample_size(engine.genesis)
 
@@ -126,31 +141,34 @@ class References:
             settings = replace(settings, steps=count_reference_steps(settings.steps, settings.validation_examples))
 
         try:
+            size = min(self._sample_size or REFERENCE_EXAMPLES, REFERENCE_EXAMPLES)
+            shard = self.data.draw(size, seed)
             if self._sample_size is None:
-                return self._train_on_shard(model, settings, whole_round, seed)
-            sample = sample_evenly(self._shard, min(self._sample_size, REFERENCE_EXAMPLES), seed)
-            return self._train_once(model, sample, settings, seed)
+                return self._train_on_shard(model, shard, settings, whole_round, seed)
+            return self._train_once(model, sample_evenly(shard, size, seed), settings, seed)
         except (TransientError, WorkerDied):
             raise
         except Exception as error:  # a user's task may raise anything; the losses still count, and the round continues
             logger.warning("A validator cannot train on its shard, so it gives every update the score 0: %s", error)
             return np.zeros(self._engine.coding.layout.trained, np.float32)
 
-    def _train_on_shard(self, model: Vector, settings: TrainSettings, whole_round: TrainSettings, seed: int) -> Vector:
+    def _train_on_shard(
+        self, model: Vector, shard: Examples, settings: TrainSettings, whole_round: TrainSettings, seed: int
+    ) -> Vector:
         """Return the direction from one training on the shard, or from two if the optimiser is Adam.
 
         ``settings`` may have fewer steps than a trainer's round. If those steps do not move the model, the training is
         repeated with the settings of the ``whole_round``.
         """
-        direction = self._compute_direction(model, self._shard, settings, seed)
+        direction = self._compute_direction(model, shard, settings, seed)
         if settings != whole_round and not direction.any():  # a script's warm-up may begin at the rate 0
-            return self._compute_direction(model, self._shard, whole_round, seed)
+            return self._compute_direction(model, shard, whole_round, seed)
         if settings.optimizer == "sgd" or _has_own_loop(self._engine.task):
             return direction
 
         # Adam moves all coordinates about equally far. So it hardly shows harm in the few where the loss is steep,
         # such as a classifier's head. At Adam's learning rate, SGD only adds up gradients, which show it.
-        direction += self._compute_direction(model, self._shard, _to_plain_sgd(settings), seed)
+        direction += self._compute_direction(model, shard, _to_plain_sgd(settings), seed)
         return _normalize(direction)
 
     def _train_once(self, model: Vector, sample: Examples, settings: TrainSettings, seed: int) -> Vector:

@@ -12,6 +12,7 @@ import numpy as np
 
 from flobc.errors import NotFoundError, UsageError
 from flobc.learning.task_api.calls import evaluate_many, evaluate_with_metric
+from flobc.learning.task_api.common_examples import CommonExamples
 from flobc.learning.task_api.task import Evaluation, Examples, Vector
 from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.learning.task_api.validation_budget import get_sample_size, sample_evenly
@@ -41,18 +42,23 @@ class LocalScorer:
     Args:
         engine: Decodes, evaluates and aggregates. All validators of a run in one process share it.
         shard: This validator's private examples. With a large model, it scores on a sample of them.
+        common_examples: The chain's common examples, or None. They are tested now, and serve only the references.
+
+    Attributes:
+        refusal: Why this validator does not use the common examples, as a clause, or None.
     """
 
     max_jobs = 1 << 30
     batch_size = 1
 
-    def __init__(self, engine: LearningEngine, shard: Examples) -> None:
+    def __init__(self, engine: LearningEngine, shard: Examples, common_examples: CommonExamples | None = None) -> None:
         self._engine = engine
         self._whole_shard = shard
         self._shard = sample_evenly(shard, get_sample_size(engine.genesis))
         if len(self._shard) < len(shard):
             logger.info("A validator scores on a sample of %d of its %d examples.", len(self._shard), len(shard))
-        self._references = References(engine, shard, self._shard)
+        self._references = References(engine, shard, self._shard, common_examples)
+        self.refusal = self._references.data.refusal
 
         self._early_results: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
         self._by_model: ByteBoundedMemo[tuple[Evaluation, float]] = ByteBoundedMemo(KNOWN_MODELS, lambda _: 1)

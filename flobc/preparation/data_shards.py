@@ -11,9 +11,10 @@ from weakref import WeakValueDictionary
 import numpy as np
 import numpy.typing as npt
 
+from flobc.chain.liar_tolerance import describe_liar_tolerance
 from flobc.config.run_parameters import ResolvedSettings, describe_site_scores
 from flobc.config.shard_assignment import ShardAssignment
-from flobc.config.value_types import NO_TRAINERS
+from flobc.config.value_types import FROM_DATA, NO_COMMON_EXAMPLES, NO_TRAINERS
 from flobc.errors import UsageError
 from flobc.learning.data.partitioning import (
     BY_LABELS,
@@ -25,12 +26,14 @@ from flobc.learning.data.partitioning import (
     parse_scheme,
     read_labels,
 )
-from flobc.learning.data.party_files import find_nonfinite_value
-from flobc.learning.data.task_uri import PREFIX, parse_data_name
-from flobc.learning.task_api.capabilities import NotingTask, PartitionedTask, has_capability
+from flobc.learning.data.party_files import find_nonfinite_value, read_examples
+from flobc.learning.data.task_uri import PREFIX, parse_data_name, resolve
+from flobc.learning.task_api.capabilities import FileReadingTask, NotingTask, PartitionedTask, has_capability
+from flobc.learning.task_api.common_examples import CommonExamples, build_common_examples, has_classes
 from flobc.learning.task_api.task import DataSource, Examples, Indices, Splits, Task, Vector
 from flobc.learning.task_api.validation_budget import describe_sample, get_sample_size
 from flobc.node.seeds import derive_seed
+from flobc.preparation.resolve import TASK
 from flobc.protocol.genesis import Genesis
 
 _SHOWN_GROUPS = 20
@@ -95,6 +98,7 @@ class Shards:
         test: The test set, which no node on the chain sees.
         test_groups: The group of each test example, of shape (N,), if the data has groups.
         splits: The whole data set, or None if the task divides its data itself.
+        common_examples: The examples that all validators know, or None.
     """
 
     trainers: Sequence[Examples]
@@ -102,6 +106,7 @@ class Shards:
     test: Examples
     test_groups: npt.NDArray[np.str_] | None = None
     splits: Splits | None = None
+    common_examples: CommonExamples | None = None
 
     def count_examples(self) -> list[int] | None:
         """Return the number of examples in each trainer's shard, or None if the task divides its data itself."""
@@ -209,6 +214,11 @@ def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards, gene
     ):
         notes.append(describe_sample(sample_size))
 
+    if shards.common_examples is not None:
+        notes.append(f"common examples, which every validator gets: {shards.common_examples.describe()}")
+    if genesis.params.scoring.mode == "joint":
+        notes.append(describe_tolerance(settings, genesis))
+
     if settings.known_to_differ != NO_TRAINERS:
         notes.append(f"known to differ, so low scores cost no trust: {settings.known_to_differ}")
     if settings.validator_partition in (BY_SITE, "groups"):
@@ -221,6 +231,16 @@ def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards, gene
     if is_linear and settings.preset != "exact" and not settings.params.privacy.noise:
         notes.append("for the coefficients of a fit on the pooled data, use --preset exact (`flobc docs data`)")
     return notes
+
+
+def describe_tolerance(settings: ResolvedSettings, genesis: Genesis) -> str:
+    """Return whether the model of a new chain tolerates a lying validator, if FLoBC divides its data as they say."""
+    return describe_liar_tolerance(
+        genesis.params,
+        len(genesis.validators),
+        has_common_examples=bool(genesis.common_examples),
+        is_iid=settings.validator_partition in ("iid", "shared"),
+    )
 
 
 def _describe_groups(role: str, shards: Sequence[Examples]) -> list[str]:
@@ -329,7 +349,34 @@ def build_shards(settings: ResolvedSettings, task: Task) -> Shards:
     validators = _deal_validation(
         splits, settings.validators, settings.partition, settings.validator_partition, settings.seed
     )
-    return Shards(trainers, validators, splits.test, splits.test_groups, splits)
+    common_examples = find_common_examples(settings, task, splits)
+    return Shards(trainers, validators, splits.test, splits.test_groups, splits, common_examples)
+
+
+def find_common_examples(settings: ResolvedSettings, task: Task, splits: Splits | None = None) -> CommonExamples | None:
+    """Return the common examples that ``--common-examples`` names, or None (JOINT-3).
+
+    Args:
+        settings: The settings of a new chain.
+        task: The task, which reads the examples.
+        splits: Its data, if that is loaded.
+
+    Raises:
+        UsageError: If the examples cannot be read, or have no classes although the user asked for them.
+    """
+    if settings.common_examples == NO_COMMON_EXAMPLES or settings.params.scoring.mode != "joint":
+        return None
+
+    source = find_source(settings.data_directory, settings.seed)
+    if settings.common_examples == FROM_DATA:
+        pool = (splits or task.load(source)).validation
+    else:
+        path = resolve(settings.common_examples, settings.data_directory)
+        pool = task.read_examples(source, path) if has_capability(task, FileReadingTask) else read_examples(path)
+
+    if settings.sources.get("common_examples") == TASK and not has_classes(pool):
+        return None  # the task could not know how few examples its options leave
+    return build_common_examples(pool, derive_seed(settings.seed, "common examples"))
 
 
 def _load_partitions(task: PartitionedTask, assignment: ShardAssignment) -> Splits:

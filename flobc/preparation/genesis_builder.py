@@ -23,6 +23,7 @@ from flobc.learning.task_api.capabilities import (
     RehearsingTask,
     has_capability,
 )
+from flobc.learning.task_api.common_examples import CommonExamples
 from flobc.learning.task_api.model_constants import describe_disagreement, describe_other_clock, list_model_constants
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_files import FILE_PREFIX, describe_other_file
@@ -39,7 +40,7 @@ from flobc.learning.user_code.task_code import compute_code_digest, find_task_co
 from flobc.node.seeds import derive_seed
 from flobc.numerics.flat_vectors import check_model
 from flobc.ports.stores import MAX_MODEL_BYTES
-from flobc.preparation.data_shards import Shards, build_shards, find_source, get_groups
+from flobc.preparation.data_shards import Shards, build_shards, find_common_examples, find_source, get_groups
 from flobc.preparation.member_names import NO_NAMES, GivenNames, name_members
 from flobc.preparation.presets import WARNINGS
 from flobc.preparation.resolve import CHUNK_SIZE, fit_to_model
@@ -123,7 +124,8 @@ def prepare_chain(
 
     trainer_keys = [trainer.public_key for trainer in trainers]
     validator_keys = [validator.public_key for validator in validators]
-    genesis, initial_model = build_genesis(settings, task, trainer_keys, validator_keys, agreements, names)
+    common = find_common_examples(settings, task) if shards is None else shards.common_examples
+    genesis, initial_model = build_genesis(settings, task, trainer_keys, validator_keys, agreements, names, common)
     warn_of_single_step(settings.training, settings.params)
 
     fitted_settings = fit_to_model(settings, task, genesis.model)
@@ -215,6 +217,7 @@ def build_genesis(
     validators: Iterable[bytes],
     agreements: Agreements | None = None,
     names: Mapping[bytes, str] | None = None,
+    common_examples: CommonExamples | None = None,
 ) -> tuple[Genesis, Vector]:
     """Create a chain's genesis, and warn of settings that reveal data or lack a defence.
 
@@ -225,6 +228,7 @@ def build_genesis(
         validators: The public keys of the validators, in any order.
         agreements: The trainers' agreed sizes, and which are known to differ.
         names: The members' names by public key. It may have more keys.
+        common_examples: The examples that all validators will get. The genesis holds their digest.
 
     Returns:
         The genesis, and the first model, of shape (D,).
@@ -269,6 +273,7 @@ def build_genesis(
         code=compute_code_digest(settings.task),
         metric=metric,
         names={key: names[key] for key in validator_keys + trainer_keys} if names else {},
+        common_examples=b"" if common_examples is None else common_examples.digest,
     )
     validate_metric(genesis.metric)
 

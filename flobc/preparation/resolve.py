@@ -358,7 +358,9 @@ def _get_checked_suggestions(task: Task, trainers: int, user_values: Given, *, i
 
     ignore_reasons = dict(suggestions.unread)
     if has_capability(task, PartitionedTask):
-        ignore_reasons |= dict.fromkeys(("partition", "validator_partition"), "it divides its data itself")
+        ignore_reasons |= dict.fromkeys(
+            ("partition", "validator_partition", "common_examples"), "it divides its data itself"
+        )
         if user_values.get("sizes") == SHARD_SIZES:
             raise ParameterError(
                 "sizes", f"{task.name} divides its data itself; give --sizes a number for each trainer."

@@ -153,6 +153,7 @@ class Genesis:
         code: The digest of the task's code and requirements; empty for a task that is part of FLoBC (CHAIN-30).
         metric: What blocks state beside the loss, or None if the task has only a loss (CHAIN-39).
         names: The names of the validators and trainers (CHAIN-50).
+        common_examples: The digest of the examples that all validators know; empty if there are none (JOINT-3).
     """
 
     version: U16
@@ -168,6 +169,7 @@ class Genesis:
     code: bytes = b""
     metric: ChainMetric | None = ACCURACY
     names: dict[Key, str] = dataclasses.field(default_factory=dict, hash=False)
+    common_examples: bytes = b""
 
     @property
     def metric_name(self) -> str:
@@ -220,11 +222,12 @@ def validate_genesis(genesis: Genesis) -> None:
 
 
 def _validate_model_and_members(genesis: Genesis) -> None:
-    """Check the digest of the task's code, the model, the metric, and the members' keys and names."""
-    if len(genesis.code) not in (0, 32):
-        raise UsageError(
-            f"The digest of the task's code has {len(genesis.code)} bytes, but needs 32 or none; create a new genesis."
-        )
+    """Check the digests of code and common examples, the model, the metric, and the members' keys and names."""
+    for subject, digest in (("task's code", genesis.code), ("common examples", genesis.common_examples)):
+        if len(digest) not in (0, 32):
+            raise UsageError(
+                f"The digest of the {subject} has {len(digest)} bytes, but needs 32 or none; create a new genesis."
+            )
     _validate_model(genesis.model)
     validate_metric(genesis.metric)
 

@@ -172,6 +172,18 @@ class ExplainedTask(Protocol):
         """
 
 
+class FileReadingTask(Protocol):
+    """A task that can read further examples in the format of its data, such as common examples."""
+
+    def read_examples(self, source: DataSource, path: Path) -> Examples:
+        """Return all examples of a file or folder, encoded like the task's own.
+
+        Args:
+            source: Where the task's own data is, from which the encoding may follow.
+            path: The file or folder.
+        """
+
+
 class BatchedTask(Protocol):
     """A task that can train or score several models at once.
 

@@ -308,6 +308,14 @@ class DatasetExamples(Examples):
         logger.warning("%r are needed as arrays, so they are read into memory, and transformed only once.", self)
         if self.weights is not None and not self.is_held_out:
             logger.warning("The weights of the DataLoader's sampler do not apply to these arrays.")
+        return self.read_features()
+
+    def read_features(self) -> Features:
+        """Return the inputs as arrays of shape (N, ...), without a warning. This is meant for a few examples.
+
+        Raises:
+            DataError: An example cannot be read, or the inputs differ in shape.
+        """
         return stack_inputs(self._read_rows(_INPUTS))
 
     def has_single_labels(self) -> bool:

@@ -28,6 +28,7 @@ from flobc.learning.data.partitioning import split_stratified
 from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.task_api.task import DataSource, Examples, Splits, TrainSettings
 from flobc.learning.tasks.models import ChannelsLastConv2d, ChannelsLastFlatten, build_mlp
+from flobc.learning.tasks.public_data import PublicDataTask
 
 Pixels = npt.NDArray[np.float32]
 Shift = Callable[[Pixels], Pixels]
@@ -139,19 +140,19 @@ def build_sites_task(variant: str, shift: Shift) -> TorchTask:
     """Return a task with halved images from ten sites."""
     settings = TrainSettings(learning_rate=0.05, batch_size=32, epochs=1)
     build_model = partial(build_mlp, 14 * 14, (64,), 10)
-    return TorchTask(f"{DATA_SET}:{variant}", build_model, partial(load_sites, shift), settings)
+    return PublicDataTask(f"{DATA_SET}:{variant}", build_model, partial(load_sites, shift), settings)
 
 
 small = build_sites_task("small", lambda pixels: pixels)
 rotated = build_sites_task("rotated", lambda pixels: np.rot90(pixels, axes=(1, 2)))
 low_contrast = build_sites_task("low-contrast", lambda pixels: pixels / np.float32(2))
-convolutional = TorchTask(
+convolutional = PublicDataTask(
     f"{DATA_SET}:convolutional",
     build_small_cnn,
     partial(load_sites, lambda pixels: pixels),
     TrainSettings(learning_rate=0.1, batch_size=100, epochs=1),
 )
-niid_bench = TorchTask(
+niid_bench = PublicDataTask(
     f"{DATA_SET}:niid-bench",
     build_lenet,
     load_niid_bench,

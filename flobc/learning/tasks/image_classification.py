@@ -31,6 +31,7 @@ from flobc.learning.tasks.models import (
     build_small_cnn,
     build_softmax,
 )
+from flobc.learning.tasks.public_data import PublicDataTask
 from flobc.text.did_you_mean import suggest
 
 _DIGIT_MODELS: dict[str, ModelBuilder] = {
@@ -121,7 +122,7 @@ def build_image_task(name: str, model: str) -> TorchTask:
     settings = TrainSettings(optimizer="adam", learning_rate=0.001, batch_size=32, epochs=1)
     if name == "digits":
         settings = replace(settings, learning_rate=0.005, batch_size=16, epochs=3)
-        return TorchTask(task_name, _DIGIT_MODELS[model_name], load_digits, settings, input_shape=(1, 8, 8))
-    return TorchTask(
+        return PublicDataTask(task_name, _DIGIT_MODELS[model_name], load_digits, settings, input_shape=(1, 8, 8))
+    return PublicDataTask(
         task_name, _MNIST_MODELS[model_name], partial(load_images, name), settings, input_shape=(1, 28, 28)
     )

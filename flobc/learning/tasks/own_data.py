@@ -57,7 +57,7 @@ from flobc.learning.frameworks.pytorch.objectives import OBJECTIVES, Objective
 from flobc.learning.frameworks.pytorch.reported_metrics import R2, Array, Metrics, Scorer
 from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.task_api.capabilities import Suggestions
-from flobc.learning.task_api.task import DataSource, Examples, ModelInfo, Splits, Vector
+from flobc.learning.task_api.task import DataSource, Examples, ModelInfo, Splits, Vector, concatenate
 from flobc.learning.tasks.default_training import (
     HIDDEN,
     IMAGE_LEARNING_RATE,
@@ -282,6 +282,29 @@ class DataTask(TorchTask):
             objective_notes = self._set_objective(data.encoding, labels)
             self._notes = (*data.notes, *objective_notes, *notes, *self._describe_start())
         return data.splits
+
+    def read_examples(self, source: DataSource, path: Path) -> Examples:
+        """Return all examples of another file or folder in the data's format, encoded like the task's own.
+
+        Raises:
+            DataError: It cannot be read, or does not fit the encoding.
+        """
+        self.describe_with(source)
+        encoding = self.get_encoding()
+        pretrained = self._find_pretrained(source)
+
+        # These columns only divide the data, so the file need not have them.
+        options = replace(self._options, partition_by="", group_by="", split_by="")
+        data_options = replace(build_data_options(options, source.directory), encoding=encoding)
+        if pretrained is not None:
+            data_options = replace(data_options, encode_picture=pretrained.encode_picture)
+
+        splits = load_own(path, data_options).splits
+        examples = concatenate([splits.train, splits.validation, splits.test])
+        if pretrained is None or not has_text(encoding):
+            return examples
+        with self._lock:
+            return Examples(pretrained.encode_texts(examples.features), examples.labels)
 
     def _describe_start(self) -> Iterator[str]:
         options = self._options

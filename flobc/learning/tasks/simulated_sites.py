@@ -18,13 +18,13 @@ import numpy.typing as npt
 from flobc.errors import UsageError
 from flobc.learning.data.partitioning import BY_SITE
 from flobc.learning.data.site_results import RepeatedExamples
-from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.task_api.capabilities import Suggestions
 from flobc.learning.task_api.task import DataSource, Examples, Indices, Splits, Vector
 from flobc.learning.tasks import fashion_variants
 from flobc.learning.tasks.default_training import HIDDEN, IMAGE_LEARNING_RATE, SETTINGS, suggest_training
 from flobc.learning.tasks.image_classification import load_digits
 from flobc.learning.tasks.models import build_image_cnn, build_mlp
+from flobc.learning.tasks.public_data import PublicDataTask
 
 DIFFERENCES = ("nothing", "labels", "classes", "inputs", "outcome")
 MISTAKES = ("none", "codes", "units", "labels", "absent")
@@ -97,7 +97,7 @@ class SiteOptions:
             raise UsageError("mistaken_site has no effect without a mistake; add one, such as mistake=codes.")
 
 
-class SimulatedSites(TorchTask):
+class SimulatedSites(PublicDataTask):
     """A task whose examples belong to a few unequal sites.
 
     Args:
@@ -135,6 +135,7 @@ class SimulatedSites(TorchTask):
         """Return a trainer and a validator for each site."""
         return Suggestions(
             {
+                **super().suggest_settings(trainers).values,
                 "trainers": self._options.sites - 1 if self._options.mistake == "absent" else self._options.sites,
                 "partition": "groups",
                 "validator_partition": BY_SITE,

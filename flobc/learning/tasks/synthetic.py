@@ -86,8 +86,8 @@ def build_synthetic_task(options: SyntheticOptions, name: str) -> TorchTask | Tr
         return TrivialTask(name, options)
 
     # The trivial task does not need torch, which takes seconds to import.
-    from flobc.learning.frameworks.pytorch.task import TorchTask  # noqa: PLC0415
     from flobc.learning.tasks.models import build_mlp  # noqa: PLC0415
+    from flobc.learning.tasks.public_data import PublicDataTask  # noqa: PLC0415
 
     def build_model() -> nn.Module:
         return build_mlp(options.features, (32,), options.classes)
@@ -96,7 +96,7 @@ def build_synthetic_task(options: SyntheticOptions, name: str) -> TorchTask | Tr
         del source
         return build_blobs(options)
 
-    return TorchTask(name, build_model, load, TrainSettings(learning_rate=0.1))
+    return PublicDataTask(name, build_model, load, TrainSettings(learning_rate=0.1))
 
 
 # How far one call of train moves towards the optimum, and how much noise it adds.

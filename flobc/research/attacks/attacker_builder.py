@@ -12,6 +12,7 @@ import numpy as np
 from flobc.errors import FlobcError, PayloadFault, UsageError, describe_origin
 from flobc.learning.data.task_uri import list_classes
 from flobc.learning.task_api.capabilities import ExplainedTask, has_capability
+from flobc.learning.task_api.common_examples import CommonExamples
 from flobc.learning.task_api.task import Examples, Task, Vector
 from flobc.node.local_update import TrainedUpdate, Training, make_update
 from flobc.node.plugin_calls import build_train, view_read_only
@@ -44,7 +45,11 @@ _GARBAGE_STD = 100
 
 
 def build_attacker(
-    spec: TrainerSpec, context: TrainerContext, attack: Attack, get_knowledge: GetKnowledge | None = None
+    spec: TrainerSpec,
+    context: TrainerContext,
+    attack: Attack,
+    get_knowledge: GetKnowledge | None = None,
+    common_examples: CommonExamples | None = None,
 ) -> TrainerSpec:
     """Turn an honest trainer into one that makes an attack.
 
@@ -53,6 +58,7 @@ def build_attacker(
         context: What the trainers of this process share.
         attack: Changes the trainer's examples now, and each of its updates later.
         get_knowledge: Tells an ``OmniscientAttack``, which requires it, what the other trainers have published.
+        common_examples: The examples that all validators know, or None.
 
     Raises:
         UsageError: If the attack's ``poison_examples`` fails.
@@ -62,7 +68,9 @@ def build_attacker(
         shard = attack.poison_examples(spec.shard, rng)
         if not isinstance(shard, Examples):
             raise TypeError(f"poison_examples must return Examples, not {type(shard).__name__}")
-    return replace(spec, shard=shard, maker=_AttackingMaker(attack, spec.index, context, get_knowledge))
+    return replace(
+        spec, shard=shard, maker=_AttackingMaker(attack, spec.index, context, get_knowledge, common_examples)
+    )
 
 
 @dataclass(frozen=True)
@@ -71,6 +79,7 @@ class _AttackingMaker(UpdateMaker):
     index: int
     context: TrainerContext
     get_knowledge: GetKnowledge | None
+    common_examples: CommonExamples | None
 
     def wants(self, duty: Train) -> bool:
         return not self.attack.is_absent
@@ -121,6 +130,7 @@ class _AttackingMaker(UpdateMaker):
             "rng": rng,
             "index": self.index,
             "settings": training.settings,
+            "common_examples": None if self.common_examples is None else self.common_examples.examples,
         }
         with _explaining_errors(self.attack):
             forged_update = self.attack.poison_update(AttackContext(**own_knowledge | omniscient_knowledge))

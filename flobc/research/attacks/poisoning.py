@@ -22,7 +22,7 @@ A = TypeVar("A", bound="Attack")
 class AttackContext(Context):
     """The context of an attack by trainers. No chain certifies an attack, so it has no ``state``.
 
-    Every attack has ``round``, the ``model`` from which it trained, its ``examples``, ``train``, and the first four
+    Every attack has ``round``, the ``model`` from which it trained, its ``examples``, ``train``, and the first five
     attributes below. ``train`` also takes other examples as its second argument.
 
     An ``OmniscientAttack`` has all of them, and the true examples of all attackers together, unless the task divides
@@ -34,6 +34,7 @@ class AttackContext(Context):
         rng: Random numbers for this trainer and this update.
         index: The trainer's number, from 0.
         settings: How honest trainers train in this round.
+        common_examples: The examples that all validators know (JOINT-3), or None if the chain has none.
         attackers: The number of attacking trainers in the round.
         accomplices: The numbers of the trainers that make this attack now, in ascending order, including this one.
         last_step: How the last block changed the model, (D,); zeros before the first block.
@@ -53,6 +54,7 @@ class AttackContext(Context):
     rng: np.random.Generator
     index: int
     settings: TrainSettings
+    common_examples: Examples | None
     attackers: int
     accomplices: Sequence[int]
     last_step: Vector

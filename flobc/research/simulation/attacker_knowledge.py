@@ -18,6 +18,7 @@ from typing import Any
 import numpy as np
 
 from flobc.learning.task_api.capabilities import PartitionedTask, has_capability
+from flobc.learning.task_api.common_examples import CommonExamples
 from flobc.learning.task_api.task import Examples, TrainSettings, Vector, concatenate
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
@@ -74,6 +75,7 @@ class Adversary:
         engine: Decodes updates and loads models.
         prepared: The task, the settings and the keys of all nodes.
         shards: The true examples of each trainer.
+        common_examples: The examples that all validators know, and so do attackers, or None.
         blocks: The certified blocks, for the model before a base.
         clock: The simulation's clock.
         drift_ppm: How much faster than ``clock`` a validator's timer may be.
@@ -85,6 +87,7 @@ class Adversary:
     engine: LearningEngine
     prepared: PreparedChain
     shards: Sequence[Examples]
+    common_examples: CommonExamples | None
     blocks: BlockStore
     clock: Scheduler
     drift_ppm: int
@@ -111,7 +114,8 @@ class Adversary:
         Under secure aggregation, an honest trainer also shows omniscient attackers its update before it is masked.
         """
         if spec.index in self.attacks:
-            return build_attacker(spec, context, self.attacks[spec.index], partial(self._take_knowledge, spec.index))
+            get_knowledge = partial(self._take_knowledge, spec.index)
+            return build_attacker(spec, context, self.attacks[spec.index], get_knowledge, self.common_examples)
         if self.omniscient and self.engine.coding.masked is not None:
             return replace(spec, maker=_WatchedMaker(spec.identity.public_key, self._unmasked_updates))
         return spec

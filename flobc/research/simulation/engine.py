@@ -36,6 +36,7 @@ from flobc.node.learning_engine import LearningEngine
 from flobc.node.mapped_vectors import move_to_file, release
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.payload_transfer import is_genuine
+from flobc.node.reference_data import describe_unused
 from flobc.node.retention import Retention
 from flobc.node.schedulers import VirtualScheduler, WallScheduler
 from flobc.node.trainer import TrainerContext
@@ -274,6 +275,7 @@ class SimulationEngine:
             engine=self._engine,
             prepared=deps.prepared,
             shards=deps.shards.trainers,
+            common_examples=deps.shards.common_examples,
             blocks=deps.stores.blocks,
             clock=self.clock,
             drift_ppm=self._scenario.clocks.drift,
@@ -376,10 +378,19 @@ class SimulationEngine:
                 self.adversary.see(payload, self.state)
         self._arrive(header)
 
+    def _build_scorer(self, kind: type[LocalScorer], index: int) -> LocalScorer:
+        """Return the scorer of a validator, and warn if it refuses the common examples."""
+        deps = self._deps
+        scorer = kind(self._engine, deps.shards.validators[index], deps.shards.common_examples)
+        if scorer.refusal:
+            name = deps.prepared.names[deps.prepared.validators[index].public_key]
+            logger.warning("%s", describe_unused(name, scorer.refusal))
+        return scorer
+
     def _build_validator(self, index: int) -> ValidatorNode:
         prepared = self._deps.prepared
         stores = self._deps.stores
-        scorer = LocalScorer(self._engine, self._deps.shards.validators[index])
+        scorer = self._build_scorer(LocalScorer, index)
         if self._checks_together:
             scorer.batch_size = self._settings.trainers
         self._scorers.append(scorer)

@@ -217,7 +217,7 @@ class FaultyEngine(SimulationEngine):
         deps = self._deps
         prepared = deps.prepared
 
-        scorer: Scorer = BatchScorer(self._engine, deps.shards.validators[index])
+        scorer: Scorer = self._build_scorer(BatchScorer, index)
         log: Appender = Uplink(self, Node("validator", index))
         if index in self._accomplices:
             attack, accomplice = self._accomplices[index]

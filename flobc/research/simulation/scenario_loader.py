@@ -22,7 +22,7 @@ from flobc.errors import ParameterError, UsageError
 from flobc.learning.task_api.calls import assign_all_nodes
 from flobc.learning.task_api.task import Task
 from flobc.learning.user_code.plugins import pin_function
-from flobc.preparation.data_shards import Shards
+from flobc.preparation.data_shards import Shards, find_common_examples
 from flobc.preparation.genesis_builder import PreparedChain, build_genesis, derive_identities, find_agreements
 from flobc.preparation.member_names import name_members
 from flobc.preparation.resolve import fit_to_model, resolve
@@ -311,7 +311,8 @@ def prepare_simulation(simulation: SimulationSpec, task: Task, shards: Shards | 
     assign_all_nodes(task)
     names = name_members(trainers, validators, shards)
     agreements = find_agreements(settings, task, trainers, shards)
-    genesis, initial_model = build_genesis(settings, task, first_trainers, first_validators, agreements, names)
+    common = find_common_examples(settings, task) if shards is None else shards.common_examples
+    genesis, initial_model = build_genesis(settings, task, first_trainers, first_validators, agreements, names, common)
     if genesis.params.privacy.noise:
         genesis = dataclasses.replace(genesis, salt=SEEDED_NOISE_SALT)
 

@@ -1,0 +1,52 @@
+"""Whether a chain's *model* tolerates a lying validator, and what would make it so.
+
+A quorum keeps the blocks correct (CHAIN-5). The model needs more: the honest validators must agree on which updates
+harm it. Otherwise a liar and one honest validator approve the updates of the liar's accomplices (JOINT-7).
+"""
+
+from __future__ import annotations
+
+from flobc.protocol.params import ChainParams
+from flobc.protocol.quorum import get_fault_tolerance
+from flobc.protocol.update_protection import get_protection
+
+
+def describe_liar_tolerance(
+    params: ChainParams, validators: int, *, has_common_examples: bool, is_iid: bool = False
+) -> str:
+    """Return a clause that says whether the model tolerates a lying validator, and what would make it so.
+
+    Args:
+        params: The chain's params in force.
+        validators: The number of its validators.
+        has_common_examples: Whether its genesis names common examples.
+        is_iid: Whether the validators' data is known to be IID, because FLoBC has divided it so.
+
+    Examples:
+        >>> describe_liar_tolerance(ChainParams(), 3, has_common_examples=True)
+        'the model tolerates no lying validator; that needs at least 4 validators'
+    """
+    needs = []
+    if not get_fault_tolerance(validators):
+        needs.append("at least 4 validators")
+    if not get_protection(params).validators_read_updates:
+        needs.append("updates that validators can score, so no --secure-aggregation")
+    elif params.scoring.mode != "joint" or params.trust.policy != "penalty":
+        needs.append("--scoring joint and --trust penalty, the only rules for which this was measured")
+
+    is_alike = has_common_examples or is_iid
+    alike_data = "validators whose data is alike: IID, or with --common-examples if the task has classes"
+    if needs:
+        needs += [] if is_alike else [alike_data]
+        return f"the model tolerates no lying validator; that needs {', and '.join(needs)}"
+    if not is_alike:
+        return (
+            f"the model tolerates no lying validator if a validator lacks classes, which is not known here; that needs "
+            f"{alike_data}"
+        )
+
+    reason = "their data is IID"
+    if not is_iid:
+        reason = "common examples fill their classes, unless a validator refuses them or their inputs differ"
+    exception = "; trainers that are known to differ are not checked" if params.scoring.known_to_differ else ""
+    return f"the model tolerates 1 lying validator of {validators}, because {reason}{exception}"

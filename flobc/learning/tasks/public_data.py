@@ -1,0 +1,14 @@
+"""What the shipped tasks have in common: their data is public."""
+
+from __future__ import annotations
+
+from flobc.learning.frameworks.pytorch.task import TorchTask
+from flobc.learning.task_api.capabilities import Suggestions
+
+
+class PublicDataTask(TorchTask):
+    """A task whose examples everybody may see, so that its chains have common examples by default (JOINT-3)."""
+
+    def suggest_settings(self, trainers: int) -> Suggestions:
+        """Return that the common examples come from the task's data."""
+        return Suggestions({"common_examples": "from-data"})

@@ -1,0 +1,180 @@
+"""The examples on which a validator trains its reference: its own, made alike to other validators' (JOINT-3).
+
+Theory of operation: the validator fills up each class to five examples with the chain's common examples. It then
+repeats or leaves out examples until the classes have the agreed shares. So all validators judge an update by all
+classes, and a lying validator finds no honest one that agrees with it. Losses and metrics never use these examples.
+
+Common examples come from the creator of the chain, and wrong ones would mislead all validators at once. So a validator
+first tests them on the classes that it has. It trains a model on half of its own examples. If this model fits the
+common examples of these classes clearly worse than the other half, the validator uses only its own data.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.errors import TransientError
+from flobc.host.process_pool import WorkerDied
+from flobc.learning.task_api.common_examples import EXAMPLES_PER_CLASS, CommonExamples, read_arrays
+from flobc.learning.task_api.task import Examples, Indices, Task, TrainSettings, Vector, concatenate
+from flobc.learning.task_api.train_settings import decode_train_settings
+from flobc.learning.task_api.validation_budget import sample_evenly
+from flobc.protocol.genesis import Genesis
+
+TESTED_FROM = 0.2
+"""Common examples are tested if they make up this share of a reference. Small IID shards stay below it (ADR 101)."""
+_TEST_STEPS = 40
+"""This many steps tell a few classes apart, and cost about one round."""
+_TEST_EXAMPLES = 512
+"""The steps use at most this many examples, which are read into memory."""
+_HELD_OUT_PER_CLASS = 20
+"""More examples of a class would hardly sharpen the comparison with five common ones."""
+_DEVIATIONS = 3.0
+"""True common examples exceed this in about one of 1,000 tests."""
+
+
+class ReferenceData:
+    """Draws the examples for one validator's references.
+
+    Args:
+        task: Trains and evaluates the model that tests the common examples.
+        genesis: The chain, which has the settings of this training.
+        shard: The validator's own examples.
+        common: The chain's common examples, or None to use the shard as it is.
+
+    Attributes:
+        refusal: Why the validator does not use the common examples, as a clause, or None.
+    """
+
+    def __init__(self, task: Task, genesis: Genesis, shard: Examples, common: CommonExamples | None) -> None:
+        self._shard = shard
+        self.refusal = None if common is None else _find_refusal(task, genesis, shard, common)
+        self._common = None if self.refusal else common
+
+    def draw(self, count: int, seed: int) -> Examples:
+        """Return a sample of about ``count`` examples with the agreed shares, or without common examples the shard."""
+        if self._common is None:
+            return self._shard
+        return _draw(self._shard, self._common, _fill_classes(self._shard, self._common), count, seed)
+
+
+def describe_unused(validator: str, cause: str) -> str:
+    """Return the warning that a validator does not use the chain's common examples."""
+    return (
+        f"{validator} scores without the common examples, because {cause}. The model may now tolerate no lying "
+        "validator (`flobc docs common-examples`)."
+    )
+
+
+def _fill_classes(shard: Examples, common: CommonExamples) -> list[Indices]:
+    """Return the rows of each class of ``common``. Rows from ``len(shard)`` on are those of the common examples."""
+    own_labels = shard.labels.ravel()
+    common_labels = common.examples.labels.ravel()
+
+    rows_by_class = []
+    for label in common.classes:
+        own_rows = np.flatnonzero(own_labels == label)
+        common_rows = len(shard) + np.flatnonzero(common_labels == label)
+        rows_by_class.append(np.concatenate([own_rows, common_rows[: max(0, EXAMPLES_PER_CLASS - len(own_rows))]]))
+    return rows_by_class
+
+
+def _draw(shard: Examples, common: CommonExamples, rows_by_class: list[Indices], count: int, seed: int) -> Examples:
+    """Return a sample of about ``count`` of these rows, in random order, in which classes have the agreed shares."""
+    rng = np.random.default_rng(seed)
+    size = max(len(shard), len(common.examples))
+    repeated_rows = [
+        np.resize(rng.permutation(class_rows), max(1, round(share * size)))
+        for class_rows, share in zip(rows_by_class, common.shares, strict=True)
+    ]
+    # A class that only this validator knows has no agreed share, so it keeps its own.
+    rows = np.concatenate([*repeated_rows, np.flatnonzero(~np.isin(shard.labels.ravel(), common.classes))])
+
+    # Only the sampled examples are read, because a shard may be larger than the memory.
+    labels = np.concatenate([shard.labels.ravel(), common.examples.labels.ravel()])
+    rows = np.asarray(sample_evenly(Examples(rows, labels[rows]), count, seed).features)
+    is_own = rows < len(shard)
+
+    if is_own.all():
+        sample = shard[rows]
+    elif is_own.any():
+        sample = concatenate([read_arrays(shard[rows[is_own]]), common.examples[rows[~is_own] - len(shard)]])
+    else:
+        sample = common.examples[rows - len(shard)]
+    return sample[rng.permutation(len(sample))]
+
+
+def _find_refusal(task: Task, genesis: Genesis, shard: Examples, common: CommonExamples) -> str | None:
+    """Test common examples against a validator's own data, and return why it must not use them, or None.
+
+    The test cannot find wrong examples of a class that the validator lacks, unless they resemble a class that it has.
+    """
+    # The learning rate of a private chain is meant for clipped gradients, and a validator does not clip.
+    settings = task.default_settings if genesis.params.privacy.noise else decode_train_settings(genesis.training)
+    settings = replace(settings, steps=_TEST_STEPS, epochs=None, schedule="constant")
+
+    try:
+        rows_by_class = _fill_classes(shard, common)
+        common_share = np.dot(common.shares, [np.mean(rows >= len(shard)) for rows in rows_by_class])
+        if common_share < TESTED_FROM:
+            return None
+        deviations = _compare_classes(task, settings, shard, common, rows_by_class)
+    except (TransientError, WorkerDied):
+        raise
+    except Exception as error:  # a user's task may raise anything for examples of another form
+        return f"the task cannot train on them together with its own examples ({error})"
+
+    if not deviations:
+        return "it has too few examples of their classes to test them"
+
+    # One wrong class shows in its own deviation. A smaller fault of all classes shows in their sum.
+    worst_label = max(deviations, key=deviations.__getitem__)
+    if max(deviations[worst_label], sum(deviations.values()) / math.sqrt(len(deviations))) > _DEVIATIONS:
+        return f"they do not resemble its own examples, least of all those of class {worst_label}"
+    return None
+
+
+def _compare_classes(
+    task: Task, settings: TrainSettings, shard: Examples, common: CommonExamples, rows_by_class: list[Indices]
+) -> dict[Any, float]:
+    """Return, for each class that the shard has, how much worse a model fits the common examples than unseen own ones.
+
+    The unit is the standard deviation that true examples would show.
+    """
+    rng = np.random.default_rng(0)
+    held_out_rows = {}
+    training_rows = []
+    for label, rows in zip(common.classes.tolist(), rows_by_class, strict=True):
+        own_rows = rng.permutation(rows[rows < len(shard)])
+        num_held_out = min(len(own_rows) // 2, _HELD_OUT_PER_CLASS)
+        if num_held_out:
+            held_out_rows[label] = own_rows[:num_held_out]
+        # The model also learns the classes that the shard lacks, so that a wrong example has a better class to go to.
+        training_rows.append(own_rows[num_held_out:] if num_held_out else rows)
+
+    examples = _draw(shard, common, training_rows, _TEST_EXAMPLES, seed=0)
+    model = task.train(task.initial_vector(0), examples, settings, 0).vector
+
+    deviations = {}
+    for label, rows in held_out_rows.items():
+        common_rows = np.flatnonzero(common.examples.labels.ravel() == label)
+        common_losses = _measure_losses(task, model, common.examples[common_rows])
+        deviations[label] = _compare_ranks(common_losses, _measure_losses(task, model, shard[rows]))
+    return deviations
+
+
+def _measure_losses(task: Task, model: Vector, examples: Examples) -> npt.NDArray[np.float64]:
+    """Return the loss of each example, of shape (N,). A loss that is not a number counts as infinite."""
+    losses = np.array([task.evaluate(model, examples[row : row + 1]).loss for row in range(len(examples))])
+    return np.where(np.isnan(losses), np.inf, losses)
+
+
+def _compare_ranks(tested: npt.NDArray[np.float64], own: npt.NDArray[np.float64]) -> float:
+    """Return by how many standard deviations ``tested`` ranks above ``own`` (the U test of Mann and Whitney, 1947)."""
+    surplus = (np.sum(tested[:, None] > own) - np.sum(tested[:, None] < own)) / 2
+    return float(surplus / math.sqrt(len(tested) * len(own) * (len(tested) + len(own) + 1) / 12))
