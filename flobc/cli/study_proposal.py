@@ -42,6 +42,7 @@ from flobc.studies.site.review import (
     show_figures,
     show_weights,
 )
+from flobc.studies.site.unusual_sites import advise_on_sites
 from flobc.study_proof.documents import explaining, validate_names, validate_text
 from flobc.study_proof.records import Proposal
 from flobc.text.formatting import show_text
@@ -240,6 +241,11 @@ def propose(
         else:
             proposals = [build_proposal(version, terms, study_task, given, sample, origin)]
         _require_room(overview, terms.name, proposals)
+
+        # In a series, every invited site trains in some study.
+        whole_study = dataclasses.replace(proposals[0], held_out=terms.held_out, known_to_differ=terms.known_to_differ)
+        if advice := advise_on_sites(client, overview, whole_study, None):
+            console.warn(f"The site {advice}.")
 
         if dry_run:
             _print_dry_run(overview, proposals, sample, console)

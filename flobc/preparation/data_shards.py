@@ -28,6 +28,7 @@ from flobc.learning.data.partitioning import (
 )
 from flobc.learning.data.party_files import find_nonfinite_value, read_examples
 from flobc.learning.data.task_uri import PREFIX, parse_data_name, resolve
+from flobc.learning.data.unusual_sites import advise_known_to_differ, compute_site_statistics, find_unusual_sites
 from flobc.learning.task_api.capabilities import FileReadingTask, NotingTask, PartitionedTask, has_capability
 from flobc.learning.task_api.common_examples import CommonExamples, build_common_examples, has_classes
 from flobc.learning.task_api.task import DataSource, Examples, Indices, Splits, Task, Vector
@@ -35,6 +36,7 @@ from flobc.learning.task_api.validation_budget import describe_sample, get_sampl
 from flobc.node.seeds import derive_seed
 from flobc.preparation.resolve import TASK
 from flobc.protocol.genesis import Genesis
+from flobc.protocol.params import is_trust_by_evidence
 
 _SHOWN_GROUPS = 20
 
@@ -225,6 +227,8 @@ def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards, gene
         note = describe_site_scores(settings.params, settings.validators)
         if note:
             notes.append(note)
+        if advice := _advise_on_sites(settings, shards):
+            notes.append(advice)
 
     kind, _, options = settings.task.partition(":")
     is_linear = kind == PREFIX and parse_data_name(options).model == "linear"
@@ -241,6 +245,23 @@ def describe_tolerance(settings: ResolvedSettings, genesis: Genesis) -> str:
         has_common_examples=bool(genesis.common_examples),
         is_iid=settings.validator_partition in ("iid", "shared"),
     )
+
+
+def _advise_on_sites(settings: ResolvedSettings, shards: Shards) -> str | None:
+    """Return a clause that proposes ``--known-to-differ``, if each trainer is one site and some site is unusual."""
+    groups = get_groups(shards.trainers)
+    if not is_trust_by_evidence(settings.params) or not groups or any(len(names) != 1 for names in groups):
+        return None
+
+    assert isinstance(shards.trainers, LazyShards)
+    assert shards.splits is not None
+    rows = {name: shard_rows for (name,), shard_rows in zip(groups, shards.trainers.rows, strict=True)}
+    clauses = find_unusual_sites(compute_site_statistics(shards.splits.train, rows))
+
+    # A site's name may contain commas.
+    option_parts = {part.strip() for part in settings.known_to_differ.split(",")}
+    named_sites = [name for name in rows if option_parts.issuperset(part.strip() for part in name.split(","))]
+    return advise_known_to_differ(clauses, named_sites)
 
 
 def _describe_groups(role: str, shards: Sequence[Examples]) -> list[str]:

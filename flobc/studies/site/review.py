@@ -39,6 +39,7 @@ from flobc.studies.rules.recomputing import count_update_bytes
 from flobc.studies.site.dataset_sizes import compare_with_claims, show_shares
 from flobc.studies.site.overview import DatasetView, Overview, StudyView
 from flobc.studies.site.public_files import read_study
+from flobc.studies.site.unusual_sites import advise_on_sites
 from flobc.study_proof.proposals import SCHEMA, ProposedStudy, find_options
 from flobc.study_proof.records import Proposal
 from flobc.text.formatting import show_count, show_size, show_text
@@ -65,12 +66,18 @@ SHORT_DIGEST = ValueType("DIGEST", f"the first {SHORT_DIGITS} or more hex digits
 
 @dataclass(frozen=True)
 class Review:
-    """A study at one site. ``before`` is the newest other study that a steward has approved there, if any."""
+    """A study at one site.
+
+    Attributes:
+        before: The newest other study that a steward has approved there, if any.
+        advice: Before the start, a clause that proposes ``--known-to-differ``, if a site is unusual.
+    """
 
     overview: Overview
     view: StudyView
     study: ProposedStudy
     before: ProposedStudy | None
+    advice: str | None
 
     @property
     def dataset(self) -> DatasetView | None:
@@ -108,6 +115,7 @@ def describe_review(review: Review) -> dict[str, Any]:
         "sizes": proposal.sizes,
         "approved_sizes": review.study.approved_sizes,
         "known_to_differ": list(proposal.known_to_differ),
+        "advice": review.advice,
         "held_out": list(proposal.held_out),
         "task": genesis.task,
         "code": genesis.code.hex() or None,
@@ -150,6 +158,8 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
         yield "conflict", clause
     for sentence in (*_list_cautions(review), *compare_with_claims(view.site_table)):
         yield "caution", sentence
+    if review.advice:
+        yield "advice to the proposer", review.advice
     if proposal.rounds and (note := describe_site_scores(proposal.genesis.params, len(_list_validators(review)))):
         yield "note", note
 
@@ -566,7 +576,9 @@ def read_review(client: SiteClient, overview: Overview, view: StudyView) -> Revi
     similar_studies = [
         other for other in approved_studies if other.proposal.dataset == view.dataset and _is_alike(other, proposed)
     ]
-    return Review(overview, view, proposed, similar_studies[-1] if similar_studies else None)
+
+    advice = advise_on_sites(client, overview, proposed.proposal, view.check) if view.stage == "proposed" else None
+    return Review(overview, view, proposed, similar_studies[-1] if similar_studies else None, advice)
 
 
 def _is_alike(first: ProposedStudy, second: ProposedStudy) -> bool:

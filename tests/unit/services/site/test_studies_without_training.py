@@ -36,6 +36,7 @@ from flobc.studies.site.study_folder import MEASUREMENT, RESULT, StudyFolder
 from flobc_site.jobs import MAX_CHECK_AGE_S
 from tests.support.memory_sites import STANDING, memory_sites
 from tests.support.studies import FIGURES, NAMES, PASSED
+from tests.support.waiting import wait_until
 
 SIZES = dict(zip(NAMES, (120, 500, 200, 90), strict=True))
 EXAMPLE = (Path(__file__).parents[4] / "examples" / "numpy_task.py").read_text()
@@ -476,3 +477,50 @@ def test_a_survival_model_is_validated_without_code(sites):
     checks = {name: site.get_view("cox").check for name, site in sites.items()}
     assert {name: check.patients for name, check in checks.items()} == SIZES
     assert not any(check.findings for check in checks.values())
+
+
+def write_classes(path, classes, age=55):
+    draw = np.random.default_rng(list(path.name.encode()))
+    rows = zip(draw.normal(age, 10, len(classes)).round(1), draw.permutation(list(classes)), strict=True)
+    with path.open("w", newline="") as file:
+        csv.writer(file).writerows([["age", "outcome"], *rows])
+    return path
+
+
+def test_a_description_shows_which_site_to_name_before_a_training(sites, capsys):
+    """STUDY-28. North has a few patients of west's classes, so its report hides these counts and one more."""
+    mixes = {"east": "a" * 300 + "b" * 30, "north": "ab" * 150 + "c", "south": "a" * 20 + "b" * 200, "west": "cd" * 50}
+    for name, classes in mixes.items():
+        sites[name].runner.table = write_classes(sites.folder / f"{name}.csv", classes)
+    public = write_classes(sites.folder / "public.csv", "abcd" * 50)
+    terms = f"--data {public} --label outcome --dataset patients --purpose Test --dir {sites['north'].root}"
+
+    def run(command):
+        capsys.readouterr()
+        assert main(shlex.split(command)) == 0
+        return " ".join("".join(capsys.readouterr()).split())
+
+    with sites.stepping():
+        assert "--known-to-differ" not in run(f"study propose early --dry-run {terms}")
+        run(f"study propose overview --rounds 0 {terms}")
+        wait_until(lambda: all(len(getattr(site.get_view("overview"), "reported", ())) == 4 for site in sites.values()))
+
+        advice = r"west has mostly classes .*\(table 1 of overview\).* --known-to-differ west\b"
+        assert re.search(advice, run(f"study propose model {terms}"))
+        wait_until(lambda: sites["south"].get_view("model"))
+        assert re.search(advice, run(f"study show model --dir {sites['south'].root}"))
+
+        for options in ("--known-to-differ west", "--hold-out west", "--trust none", "--where age>20"):
+            assert "--known-to-differ" not in run(f"study propose other --dry-run {options} {terms}")
+
+
+def test_a_site_with_far_numbers_tells_only_its_own_steward(sites, capsys):
+    """STUDY-28."""
+    for name, site in sites.items():
+        site.runner.table = write_classes(sites.folder / f"{name}.csv", "ab" * 100, age=8 if name == "west" else 55)
+    propose(sites, is_training=True)
+
+    for name, site in sites.items():
+        capsys.readouterr()
+        assert main(["study", "show", "relapse", "--dir", str(site.root)]) == 0
+        assert ("--known-to-differ west" in " ".join(capsys.readouterr().out.split())) == (name == "west")
