@@ -57,7 +57,7 @@ chain:
   # change later.
   secureAggregation: false
   # Additional options of `flobc ops genesis`, such as ["--aggregator", "median", "--codec", "sign"]. Most can change later,
-  # but not the codec.
+  # but not the codec or `--common-examples`.
   options: []
 
 # The data for training and validation.
@@ -78,7 +78,7 @@ data:
 genesis:
   # Create genesis and keys in a Job; false for a chain that was created elsewhere.
   create: true
-  # The ConfigMap with the entry `genesis`, if `create` is false.
+  # The ConfigMap with the entry `genesis`, and `common-examples.npz` if the chain has one, if `create` is false.
   existingConfigMap: ""
   # Who may join as a trainer: invite (anyone with an invitation), allowlist (founders only) or open (anyone).
   admission: invite

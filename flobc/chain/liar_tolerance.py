@@ -35,18 +35,26 @@ def describe_liar_tolerance(
         needs.append("--scoring joint and --trust penalty, the only rules for which this was measured")
 
     is_alike = has_common_examples or is_iid
-    alike_data = "validators whose data is alike: IID, or with --common-examples if the task has classes"
+    if needs and not is_alike:
+        needs.append("IID validators or --common-examples")
     if needs:
-        needs += [] if is_alike else [alike_data]
         return f"the model tolerates no lying validator; that needs {', and '.join(needs)}"
     if not is_alike:
         return (
-            f"the model tolerates no lying validator if a validator lacks classes, which is not known here; that needs "
-            f"{alike_data}"
+            "the model tolerates no lying validator unless the validators' data is IID; for a task with classes, "
+            "--common-examples makes them alike"
         )
 
-    reason = "their data is IID"
+    reason = "because the validators' data is IID"
     if not is_iid:
-        reason = "common examples fill their classes, unless a validator refuses them or their inputs differ"
+        reason = "if all validators accept the common examples, and their data differs only in its class shares"
     exception = "; trainers that are known to differ are not checked" if params.scoring.known_to_differ else ""
-    return f"the model tolerates 1 lying validator of {validators}, because {reason}{exception}"
+    return f"the model tolerates 1 lying validator of {validators}, {reason}{exception}"
+
+
+def describe_unused(cause: str) -> str:
+    """Return the warning that follows the name of a validator which does not use the chain's common examples."""
+    return (
+        f"scores without the common examples, because {cause}. The model may now tolerate no lying "
+        "validator (`flobc docs common-examples`)."
+    )

@@ -1,12 +1,12 @@
 """The examples on which a validator trains its reference: its own, made alike to other validators' (JOINT-3).
 
-Theory of operation: the validator fills up each class to five examples with the chain's common examples. It then
-repeats or leaves out examples until the classes have the agreed shares. So all validators judge an update by all
-classes, and a lying validator finds no honest one that agrees with it. Losses and metrics never use these examples.
+Theory of operation: a validator that lacks a class fills up each class to five examples with the chain's common
+examples. Every validator then repeats or leaves out examples until its classes have the agreed shares. So all judge an
+update by all classes, and a liar finds no honest validator that agrees with it. Losses and metrics never use this.
 
 Common examples come from the creator of the chain, and wrong ones would mislead all validators at once. So a validator
-first tests them on the classes that it has. It trains a model on half of its own examples. If this model fits the
-common examples of these classes clearly worse than the other half, the validator uses only its own data.
+that needs them first tests them on the classes that it has. It trains a model without some of its own examples. If the
+model fits the common examples of these classes clearly worse than those, the validator uses its shard as it is.
 """
 
 from __future__ import annotations
@@ -26,8 +26,6 @@ from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.learning.task_api.validation_budget import sample_evenly
 from flobc.protocol.genesis import Genesis
 
-TESTED_FROM = 0.2
-"""Common examples are tested if they make up this share of a reference. Small IID shards stay below it (ADR 101)."""
 _TEST_STEPS = 40
 """This many steps tell a few classes apart, and cost about one round."""
 _TEST_EXAMPLES = 512
@@ -63,24 +61,21 @@ class ReferenceData:
         return _draw(self._shard, self._common, _fill_classes(self._shard, self._common), count, seed)
 
 
-def describe_unused(validator: str, cause: str) -> str:
-    """Return the warning that a validator does not use the chain's common examples."""
-    return (
-        f"{validator} scores without the common examples, because {cause}. The model may now tolerate no lying "
-        "validator (`flobc docs common-examples`)."
-    )
+def _lacks_class(shard: Examples, common: CommonExamples) -> bool:
+    return not np.isin(common.classes, shard.labels).all()
 
 
 def _fill_classes(shard: Examples, common: CommonExamples) -> list[Indices]:
     """Return the rows of each class of ``common``. Rows from ``len(shard)`` on are those of the common examples."""
     own_labels = shard.labels.ravel()
     common_labels = common.examples.labels.ravel()
+    fewest = EXAMPLES_PER_CLASS if _lacks_class(shard, common) else 0
 
     rows_by_class = []
     for label in common.classes:
         own_rows = np.flatnonzero(own_labels == label)
         common_rows = len(shard) + np.flatnonzero(common_labels == label)
-        rows_by_class.append(np.concatenate([own_rows, common_rows[: max(0, EXAMPLES_PER_CLASS - len(own_rows))]]))
+        rows_by_class.append(np.concatenate([own_rows, common_rows[: max(0, fewest - len(own_rows))]]))
     return rows_by_class
 
 
@@ -119,11 +114,11 @@ def _find_refusal(task: Task, genesis: Genesis, shard: Examples, common: CommonE
     settings = replace(settings, steps=_TEST_STEPS, epochs=None, schedule="constant")
 
     try:
-        rows_by_class = _fill_classes(shard, common)
-        common_share = np.dot(common.shares, [np.mean(rows >= len(shard)) for rows in rows_by_class])
-        if common_share < TESTED_FROM:
-            return None
-        deviations = _compare_classes(task, settings, shard, common, rows_by_class)
+        if shard.labels.shape[1:] != common.examples.labels.shape[1:]:
+            return "their labels have another form than its own"
+        if not _lacks_class(shard, common):
+            return None  # it takes only the shares
+        deviations = _compare_classes(task, settings, shard, common)
     except (TransientError, WorkerDied):
         raise
     except Exception as error:  # a user's task may raise anything for examples of another form
@@ -139,17 +134,18 @@ def _find_refusal(task: Task, genesis: Genesis, shard: Examples, common: CommonE
     return None
 
 
-def _compare_classes(
-    task: Task, settings: TrainSettings, shard: Examples, common: CommonExamples, rows_by_class: list[Indices]
-) -> dict[Any, float]:
+def _compare_classes(task: Task, settings: TrainSettings, shard: Examples, common: CommonExamples) -> dict[Any, float]:
     """Return, for each class that the shard has, how much worse a model fits the common examples than unseen own ones.
 
     The unit is the standard deviation that true examples would show.
+
+    Raises:
+        ArithmeticError: If the training diverges.
     """
     rng = np.random.default_rng(0)
     held_out_rows = {}
     training_rows = []
-    for label, rows in zip(common.classes.tolist(), rows_by_class, strict=True):
+    for label, rows in zip(common.classes.tolist(), _fill_classes(shard, common), strict=True):
         own_rows = rng.permutation(rows[rows < len(shard)])
         num_held_out = min(len(own_rows) // 2, _HELD_OUT_PER_CLASS)
         if num_held_out:
@@ -159,6 +155,8 @@ def _compare_classes(
 
     examples = _draw(shard, common, training_rows, _TEST_EXAMPLES, seed=0)
     model = task.train(task.initial_vector(0), examples, settings, 0).vector
+    if not np.isfinite(model).all():
+        raise ArithmeticError("the training diverges")
 
     deviations = {}
     for label, rows in held_out_rows.items():
@@ -169,7 +167,7 @@ def _compare_classes(
 
 
 def _measure_losses(task: Task, model: Vector, examples: Examples) -> npt.NDArray[np.float64]:
-    """Return the loss of each example, of shape (N,). A loss that is not a number counts as infinite."""
+    """Return the loss of each example, of shape (N,). NaN counts as infinite."""
     losses = np.array([task.evaluate(model, examples[row : row + 1]).loss for row in range(len(examples))])
     return np.where(np.isnan(losses), np.inf, losses)
 

@@ -42,7 +42,7 @@ class LocalScorer:
     Args:
         engine: Decodes, evaluates and aggregates. All validators of a run in one process share it.
         shard: This validator's private examples. With a large model, it scores on a sample of them.
-        common_examples: The chain's common examples, or None. They are tested now, and serve only the references.
+        common_examples: The chain's common examples, or None. They serve only the references.
 
     Attributes:
         refusal: Why this validator does not use the common examples, as a clause, or None.

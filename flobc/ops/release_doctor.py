@@ -19,6 +19,7 @@ from flobc.chain.annotations import Annotations
 from flobc.errors import FlobcError, UsageError
 from flobc.ops.doctor import (
     CONVERGENCE,
+    WARNING_FILES,
     CheckResult,
     Level,
     build_convergence_result,
@@ -27,7 +28,6 @@ from flobc.ops.doctor import (
     describe_health_issue,
 )
 from flobc.ops.release_data import find_release_coverage
-from flobc.runtime import connection_monitor
 from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, ISSUES_FILE_NAME
 from flobc.text.formatting import show_count
 
@@ -176,7 +176,7 @@ def _check_node(release: Release, pod: Pod) -> list[CheckResult]:
     """Return what the service in a pod has reported in its data directory."""
     try:
         # grep puts the name of its file before each line, and says nothing about a missing file.
-        files = f"{ISSUES_FILE_NAME} {BACKDOORS_FILE_NAME} {connection_monitor.FILE_NAME}"
+        files = " ".join([ISSUES_FILE_NAME, BACKDOORS_FILE_NAME, *WARNING_FILES])
         command = ["sh", "-c", f'cd "$FLOBC_DATA" && grep -s "" {files}']
         lines = release.run(pod, command, _FILE_S).stdout.splitlines()
     except FlobcError as error:
@@ -186,6 +186,6 @@ def _check_node(release: Release, pod: Pod) -> list[CheckResult]:
 
 def _describe_line(pod: Pod, prefixed_line: str) -> CheckResult:
     file, _, line = prefixed_line.partition(":")
-    if file == connection_monitor.FILE_NAME:
+    if file in WARNING_FILES:
         return CheckResult("warning", pod.name, line)
     return describe_health_issue(line) if file == ISSUES_FILE_NAME else describe_backdoor(pod.name, line)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import logging
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,11 +15,12 @@ import numpy.typing as npt
 from flobc.chain.liar_tolerance import describe_liar_tolerance
 from flobc.config.run_parameters import ResolvedSettings, describe_site_scores
 from flobc.config.shard_assignment import ShardAssignment
-from flobc.config.value_types import FROM_DATA, NO_COMMON_EXAMPLES, NO_TRAINERS
-from flobc.errors import UsageError
+from flobc.config.value_types import FROM_DATA, NO_COMMON_EXAMPLES, NO_TRAINERS, expand_path
+from flobc.errors import DataError, UsageError
 from flobc.learning.data.partitioning import (
     BY_LABELS,
     BY_SITE,
+    IID_SCHEMES,
     ShardScheme,
     assign_in_proportion,
     assign_indices,
@@ -39,6 +41,8 @@ from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import is_trust_by_evidence
 
 _SHOWN_GROUPS = 20
+
+logger = logging.getLogger(__name__)
 
 
 class LazyShards(Sequence[Examples]):
@@ -134,7 +138,7 @@ class Shards:
         ):
             return "The test set lacks some of these groups"
 
-        is_iid = isinstance(self.validators, LazyShards) and self.validators.scheme.name in ("iid", "shared")
+        is_iid = isinstance(self.validators, LazyShards) and self.validators.scheme.name in IID_SCHEMES
         subject = "Validators and test have" if is_iid else "The test set has"
         return f"{subject} a part of every group"
 
@@ -219,7 +223,13 @@ def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards, gene
     if shards.common_examples is not None:
         notes.append(f"common examples, which every validator gets: {shards.common_examples.describe()}")
     if genesis.params.scoring.mode == "joint":
-        notes.append(describe_tolerance(settings, genesis))
+        has_common = bool(genesis.common_examples)
+        is_iid = isinstance(shards.validators, LazyShards) and settings.validator_partition in IID_SCHEMES
+        notes.append(
+            describe_liar_tolerance(
+                genesis.params, len(genesis.validators), has_common_examples=has_common, is_iid=is_iid
+            )
+        )
 
     if settings.known_to_differ != NO_TRAINERS:
         notes.append(f"known to differ, so low scores cost no trust: {settings.known_to_differ}")
@@ -235,16 +245,6 @@ def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards, gene
     if is_linear and settings.preset != "exact" and not settings.params.privacy.noise:
         notes.append("for the coefficients of a fit on the pooled data, use --preset exact (`flobc docs data`)")
     return notes
-
-
-def describe_tolerance(settings: ResolvedSettings, genesis: Genesis) -> str:
-    """Return whether the model of a new chain tolerates a lying validator, if FLoBC divides its data as they say."""
-    return describe_liar_tolerance(
-        genesis.params,
-        len(genesis.validators),
-        has_common_examples=bool(genesis.common_examples),
-        is_iid=settings.validator_partition in ("iid", "shared"),
-    )
 
 
 def _advise_on_sites(settings: ResolvedSettings, shards: Shards) -> str | None:
@@ -388,16 +388,32 @@ def find_common_examples(settings: ResolvedSettings, task: Task, splits: Splits 
     if settings.common_examples == NO_COMMON_EXAMPLES or settings.params.scoring.mode != "joint":
         return None
 
+    is_suggested = settings.sources.get("common_examples") == TASK
+    try:
+        pool = _load_pool(settings, task, splits)
+    except DataError as error:
+        if not is_suggested:
+            raise DataError(f"--common-examples {settings.common_examples}: {error}") from error
+        # A genesis may be created on a machine without the data.
+        logger.warning("A chain that is created here has no common examples, because its data is missing: %s", error)
+        return None
+
+    if is_suggested and not has_classes(pool):
+        return None  # the task's options may leave too few examples
+    return build_common_examples(pool, derive_seed(settings.seed, "common examples"))
+
+
+def _load_pool(settings: ResolvedSettings, task: Task, splits: Splits | None) -> Examples:
+    """Return the examples from which the common ones are chosen."""
     source = find_source(settings.data_directory, settings.seed)
     if settings.common_examples == FROM_DATA:
-        pool = (splits or task.load(source)).validation
-    else:
-        path = resolve(settings.common_examples, settings.data_directory)
-        pool = task.read_examples(source, path) if has_capability(task, FileReadingTask) else read_examples(path)
+        return (splits or task.load(source)).validation
 
-    if settings.sources.get("common_examples") == TASK and not has_classes(pool):
-        return None  # the task could not know how few examples its options leave
-    return build_common_examples(pool, derive_seed(settings.seed, "common examples"))
+    # The working directory comes first, because the user has typed this path there.
+    path = expand_path(settings.common_examples)
+    if not path.exists():
+        path = resolve(settings.common_examples, settings.data_directory)
+    return task.read_examples(source, path) if has_capability(task, FileReadingTask) else read_examples(path)
 
 
 def _load_partitions(task: PartitionedTask, assignment: ShardAssignment) -> Splits:

@@ -73,6 +73,7 @@ class PreparedChain:
         trainers: The trainers' keys, in the order of their numbers.
         validators: The validators' keys, likewise.
         names: Each node's name by its public key, also of the nodes that join later.
+        common_examples: The examples whose digest the genesis holds, or None.
     """
 
     task: Task
@@ -82,6 +83,7 @@ class PreparedChain:
     trainers: tuple[Identity, ...]
     validators: tuple[Identity, ...]
     names: Mapping[bytes, str]
+    common_examples: CommonExamples | None = None
 
 
 @dataclass(frozen=True)
@@ -129,7 +131,7 @@ def prepare_chain(
     warn_of_single_step(settings.training, settings.params)
 
     fitted_settings = fit_to_model(settings, task, genesis.model)
-    return PreparedChain(task, fitted_settings, genesis, initial_model, trainers, validators, names)
+    return PreparedChain(task, fitted_settings, genesis, initial_model, trainers, validators, names, common)
 
 
 def warn_of_single_step(training: TrainSettings, params: ChainParams) -> None:

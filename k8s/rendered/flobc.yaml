@@ -1119,7 +1119,8 @@ data: {enrol.sh: "# Usage: enrol.sh ROLE. Puts on a node's volume what its servi
     \ 1))\ndone\nif [ \"$#\" -gt 0 ]; then\n    python -m flobc.ops.k8s_jobs create-keys \"$@\"\nfi\nif [ -e \"$invitation/invitation\"\
     \ ]; then\n    place \"$invitation/invitation\" \"$data/invitation\"\nfi\nif [ \"$role\" = validator ]; then\n    mkdir\
     \ -p \"$data/models\"\n    python -m flobc.ops.k8s_jobs build-first-model \"$chain/genesis\" \"$data/models\" \"$SEED\"\
-    \nfi\nplace \"$chain/genesis\" \"$data/genesis\"\n"}
+    \n    if [ -e \"$chain/common-examples.npz\" ]; then\n        place \"$chain/common-examples.npz\" \"$data/common-examples.npz\"\
+    \n    fi\nfi\nplace \"$chain/genesis\" \"$data/genesis\"\n"}
 ---
 apiVersion: v1
 kind: Service

@@ -247,7 +247,7 @@ class ServiceSimulation:
         return ServiceParts(
             chain=self.chain,
             identity=identity,
-            scorer=LocalScorer(engine, self.shards.validators[index]),
+            scorer=LocalScorer(engine, self.shards.validators[index], self.shards.common_examples),
             payloads=payloads,
             seals=self.validator_seals[index],
             caches=engine,

@@ -43,6 +43,11 @@ AVAILABILITY = Row(
         limit=Limit("NodeHindered", 1),
     ),
     Panel(
+        "Validators without common examples",
+        "Normally 0. The validator's log says why it lacks or refuses them. The model may then tolerate no liar.",
+        Query(pick("flobc_common_examples_unused"), "{{job}} {{instance}}"),
+    ),
+    Panel(
         "Restarts after failures",
         "Normally 0. Scaling and upgrades reset it. The alert needs more than three within 30 minutes.",
         Query(pick("flobc_restarts"), "{{job}} {{instance}}"),

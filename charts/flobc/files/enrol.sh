@@ -42,5 +42,8 @@ fi
 if [ "$role" = validator ]; then
     mkdir -p "$data/models"
     python -m flobc.ops.k8s_jobs build-first-model "$chain/genesis" "$data/models" "$SEED"
+    if [ -e "$chain/common-examples.npz" ]; then
+        place "$chain/common-examples.npz" "$data/common-examples.npz"
+    fi
 fi
 place "$chain/genesis" "$data/genesis"

@@ -131,6 +131,7 @@ LEARNING = (
         "The chain's metric that a validator last reported, on its own data.",
         ("validator", "metric"),
     ),
+    Metric("flobc_common_examples_unused", "1 if this validator lacks or refuses the chain's common examples."),
     Metric(
         "flobc_trigger_effect_ratio",
         "Largest share of examples that one of this validator's triggers moves to its target class.",

@@ -16,6 +16,7 @@ from flobc.analysis.problem_notices import NoticeWatch, describe_notice, describ
 from flobc.chain.annotations import Annotations
 from flobc.chain.block_checks import read_certified_block
 from flobc.chain.influence_bounds import describe_influence
+from flobc.chain.liar_tolerance import describe_liar_tolerance
 from flobc.chain.local_system_directory import is_system_directory, list_processes
 from flobc.chain.offchain_metadata import find_last_height
 from flobc.chain.privacy_spent import describe_spending, read_spending
@@ -28,6 +29,8 @@ from flobc.cli.model_report import print_site_measurements
 from flobc.cli.output import Console, describe_fields, describe_test
 from flobc.cli.training_data import find_coverage
 from flobc.errors import DataError, FlobcError, VerificationError
+from flobc.learning.data.partitioning import IID_SCHEMES
+from flobc.learning.user_code.task_names import is_shipped
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.erasure import count_forgetting
@@ -38,7 +41,7 @@ from flobc.protocol.params import ChainParams
 from flobc.protocol.trust import get_agreed_sizes
 from flobc.report.traffic import compute_traffic
 from flobc.runtime.disk_usage import UsageRecord, find_records, show_record
-from flobc.runtime.health_issues import read_health_issues
+from flobc.runtime.health_issues import COMMON_EXAMPLES_FILE_NAME, read_health_issues
 from flobc.study_proof.documents import encode_document
 from flobc.study_proof.participation import list_study_facts
 
@@ -78,6 +81,10 @@ def status(location: ChainLocation, console: Console) -> None:
     shown += [(store, show_record(record)) for store, record in stores.items()]
     shown.append(("updates", readers))
 
+    tolerance = describe_tolerance(reader, path)
+    data |= tolerance
+    shown += describe_fields(tolerance)
+
     coverage = find_coverage(path, location.release)
     if coverage is not None:
         data["training_data"] = asdict(coverage)
@@ -105,6 +112,31 @@ def status(location: ChainLocation, console: Console) -> None:
     console.answer(data, shown)
     if table is not None and not console.json:
         print_site_measurements(table)
+
+
+def describe_tolerance(reader: ChainReader, path: Path | None) -> dict[str, object]:
+    """Return as JSON data whether the chain has common examples, and whether its model tolerates a lying validator."""
+    genesis = reader.genesis
+    data: dict[str, object] = {"common_examples": bool(genesis.common_examples)}
+
+    is_iid = False
+    unused_by = []
+    if path is not None and is_run_directory(path):
+        # Other tasks may divide their data themselves, and so may the parties of a genesis that does not run here.
+        is_divided_here = is_shipped(genesis.task) and (reader.height > 0 or is_system_directory(path))
+        is_iid = is_divided_here and load_settings(path, genesis.params).validator_partition in IID_SCHEMES
+        unused_by = sorted(file.parent.name for file in path.glob(f"nodes/*/{COMMON_EXAMPLES_FILE_NAME}"))
+    if unused_by:
+        data["common_examples_unused_by"] = unused_by
+
+    configuration = reader.find_configuration()
+    data["liar_tolerance"] = describe_liar_tolerance(
+        configuration.params,
+        len(configuration.validators),
+        has_common_examples=bool(genesis.common_examples) and not unused_by,
+        is_iid=is_iid,
+    )
+    return data
 
 
 def show_spending(spent: Mapping[bytes, float], annotations: Annotations) -> list[tuple[str, str]]:

@@ -26,6 +26,7 @@ from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import SHARD_SIZES
 from flobc.errors import TransientError, UsageError
 from flobc.learning.data.partitioning import BY_SITE
+from flobc.learning.task_api.common_examples import FILE_NAME
 from flobc.learning.user_code.task_code import validate_same_code
 from flobc.ops.k8s_jobs.connection import open_namespace
 from flobc.ops.k8s_jobs.data_division import divide_data
@@ -44,6 +45,8 @@ options that this Job added for the trainers of the install."""
 CHECKED_ATTACKS = "flobc/checked-attacks"
 """The annotation with the attacks that fit the recorded division, as JSON. Checking one loads the task's data."""
 _DIVISION_SETTINGS = ("shards", "partition", "validator-partition")
+_MAX_ENTRIES_BYTES = 2**20 - 2**10
+"""Kubernetes allows 1 MiB, of which the settings of the division need a little."""
 
 
 def publish_genesis(options: Sequence[str]) -> None:
@@ -135,6 +138,7 @@ def _create(client: NamespaceClient, options: Sequence[str], values: ReleaseValu
     genesis = load_genesis(root)
     division_settings = _choose_division_settings(values, load_settings(root, genesis.params))
     division = divide_data(genesis, values, division_settings, None)
+    entries = _read_entries(root)
 
     # Refused values must leave no keys of nodes behind, so these are stored only now. The ConfigMap comes last.
     for secret in missing_secrets:
@@ -149,8 +153,22 @@ def _create(client: NamespaceClient, options: Sequence[str], values: ReleaseValu
         FIXED: json.dumps(values.fixed),
         **_build_division_annotations(division, values),
     }
-    entries = {"genesis": (root / "genesis").read_bytes()}
     client.create("configmaps", os.environ["CHAIN"], entries, annotations, texts=division_settings)
+
+
+def _read_entries(root: Path) -> dict[str, bytes]:
+    """Return the files of the new chain in ``root`` that its ConfigMap holds: the genesis and any common examples.
+
+    Raises:
+        UsageError: If the common examples do not fit into a ConfigMap.
+    """
+    entries = {name: (root / name).read_bytes() for name in ("genesis", FILE_NAME) if (root / name).exists()}
+    if FILE_NAME in entries and sum(map(len, entries.values())) > _MAX_ENTRIES_BYTES:
+        raise UsageError(
+            f"The common examples have {len(entries[FILE_NAME]):,} bytes, but a ConfigMap holds only 1 MiB; set "
+            "--common-examples none in chain.options."
+        )
+    return entries
 
 
 def _count_first_shards(values: ReleaseValues) -> int:

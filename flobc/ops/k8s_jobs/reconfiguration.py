@@ -118,9 +118,17 @@ def _validate_change(earlier_options: Sequence[str], wanted_options: str) -> Non
             "reconfiguration.autoApprove is false; set it to true, or restore the values."
         )
 
-    for flag in _AGREEMENTS:
+    def is_changed(flag: str) -> bool:
         flag_pattern = re.compile(rf"{flag}[ =](.+?)(?= --|$)")
-        if any(flag_pattern.findall(text) != flag_pattern.findall(wanted_options) for text in earlier_options):
+        return any(flag_pattern.findall(text) != flag_pattern.findall(wanted_options) for text in earlier_options)
+
+    if is_changed("--common-examples"):
+        raise UsageError(
+            "chain.options change --common-examples, which is fixed for the life of a chain; restore it, or install "
+            "another release for a new chain."
+        )
+    for flag in _AGREEMENTS:
+        if is_changed(flag):
             raise UsageError(
                 f"chain.options change {flag}, which applies only to a new chain; restore it, and make the change "
                 f"with flobc ops reconfigure propose {flag}."

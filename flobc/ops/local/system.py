@@ -8,6 +8,7 @@
     DIR/traces/NAME.jsonl              a node's spans, with --traces
     DIR/best/                          the best model at the last stop
     DIR/shards.json                    the number of examples in each shard
+    DIR/common-examples.npz            the examples that all validators get, if the chain has any
 
 ``DIR/system.json`` is written before the first process starts, so ``flobc down`` and the next ``flobc up`` find what an
 interrupted start left running.
@@ -60,6 +61,8 @@ from flobc.config.value_types import SHARD_SIZES
 from flobc.errors import FlobcError, UsageError
 from flobc.learning.task_api.calls import describe_missing_feedback
 from flobc.learning.task_api.capabilities import ExplainedTask, PartitionedTask, has_capability
+from flobc.learning.task_api.common_examples import FILE_NAME as COMMON_EXAMPLES_FILE
+from flobc.learning.task_api.common_examples import encode_common_examples
 from flobc.learning.task_api.task import Task
 from flobc.learning.user_code.plugins import ALLOW_VARIABLE
 from flobc.ops.local.free_ports import find_free_port
@@ -149,6 +152,8 @@ def create_system(
     save_sites(root, () if shards is None else list_sites(prepared, shards))
     if shards is not None and (sizes := shards.count_examples()) is not None:
         write_atomically(root / SHARDS_FILE, [json.dumps(sizes).encode()])
+    if prepared.common_examples is not None:
+        write_atomically(root / COMMON_EXAMPLES_FILE, [encode_common_examples(prepared.common_examples)])
     (root / "initial").mkdir(exist_ok=True)
     FileModels(root / "initial").put(prepared.genesis.initial_model, prepared.initial_model)
     for index in range(ledgers):

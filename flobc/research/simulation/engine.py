@@ -21,6 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
+from flobc.chain.liar_tolerance import describe_unused
 from flobc.chain.round_observers import Observer, TestReport
 from flobc.chain.run_directory import Stores
 from flobc.config.run_parameters import ResolvedSettings
@@ -36,7 +37,6 @@ from flobc.node.learning_engine import LearningEngine
 from flobc.node.mapped_vectors import move_to_file, release
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.payload_transfer import is_genuine
-from flobc.node.reference_data import describe_unused
 from flobc.node.retention import Retention
 from flobc.node.schedulers import VirtualScheduler, WallScheduler
 from flobc.node.trainer import TrainerContext
@@ -126,6 +126,7 @@ class SimulationEngine:
         adversary: The attacking trainers.
         collector: Collects times, tests and undecided updates for the result.
         best: The best model that the validators have measured so far, or None.
+        refusals: A sentence for each validator that refuses the common examples, by its number.
     """
 
     lags = False
@@ -176,6 +177,7 @@ class SimulationEngine:
         self._trainers = self._build_trainers()
         self._nodes: Sequence[ValidatorNode] = ()
         self._scorers: list[LocalScorer] = []
+        self.refusals: dict[int, str] = {}
 
         # The payloads that trainers in this process have signed, by update id. They need no check of the signature.
         self._local_payloads: WeakValueDictionary[bytes, Payload] = WeakValueDictionary()
@@ -379,12 +381,12 @@ class SimulationEngine:
         self._arrive(header)
 
     def _build_scorer(self, kind: type[LocalScorer], index: int) -> LocalScorer:
-        """Return the scorer of a validator, and warn if it refuses the common examples."""
+        """Return the scorer of a validator, and note if it refuses the common examples."""
         deps = self._deps
         scorer = kind(self._engine, deps.shards.validators[index], deps.shards.common_examples)
         if scorer.refusal:
             name = deps.prepared.names[deps.prepared.validators[index].public_key]
-            logger.warning("%s", describe_unused(name, scorer.refusal))
+            self.refusals[index] = f"{name} {describe_unused(scorer.refusal)}"
         return scorer
 
     def _build_validator(self, index: int) -> ValidatorNode:

@@ -405,7 +405,8 @@ def _build_result(
         network_bytes=dict(sorted(network_bytes.items())),
         undecided_updates=engine.collector.list_undecided(),
     )
-    return replace(result, deviations=list_deviations(result, request.scenario, engine.adversary.seen))
+    deviations = list_deviations(result, request.scenario, engine.adversary.seen)
+    return replace(result, deviations=[*engine.refusals.values(), *deviations])
 
 
 def _needs_processes(request: RunRequest, shards: Shards) -> bool:

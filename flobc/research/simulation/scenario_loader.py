@@ -317,4 +317,4 @@ def prepare_simulation(simulation: SimulationSpec, task: Task, shards: Shards | 
         genesis = dataclasses.replace(genesis, salt=SEEDED_NOISE_SALT)
 
     fitted_settings = fit_to_model(settings, task, genesis.model)
-    return PreparedChain(task, fitted_settings, genesis, initial_model, trainers, validators, names)
+    return PreparedChain(task, fitted_settings, genesis, initial_model, trainers, validators, names, common)

@@ -22,6 +22,7 @@ import psutil
 
 from flobc.adapters.filesystem.stores import FileModels, FileSteps
 from flobc.adapters.prometheus import Metrics
+from flobc.chain.liar_tolerance import describe_unused
 from flobc.errors import DataError, FlobcError, TransientError
 from flobc.host.process_memory import (
     collecting_rarely,
@@ -39,6 +40,7 @@ from flobc.protocol.params import RULES, ChainParams
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.score_by_loss_or_accuracy import LOSS_LIMIT
 from flobc.runtime.event_loop import EventLoop
+from flobc.runtime.health_issues import COMMON_EXAMPLES_FILE_NAME
 from flobc.runtime.settings import ValidatorSettings
 
 if TYPE_CHECKING:
@@ -145,11 +147,27 @@ class ScoringProcesses:
     def prepare(self) -> int:
         """Wait until the workers have loaded task and shard, and return the ``steps_per_model`` of the codec.
 
+        This also reports whether the validator uses the chain's common examples.
+
         Raises:
             UsageError: If a worker cannot start.
         """
-        self._has_triggers, steps_per_model = self._call_all(_prepare)[0]
+        self._has_triggers, steps_per_model, why_unused = self._call_all(_prepare)[0]
+        self._report_common_examples(why_unused)
         return steps_per_model
+
+    def _report_common_examples(self, why_unused: str | None) -> None:
+        """Say in the log, a metric and a file why the validator does not use the common examples, or that it does."""
+        self._metrics.set("flobc_common_examples_unused", why_unused is not None)
+        path = self._settings.data / COMMON_EXAMPLES_FILE_NAME
+
+        with suppress(OSError):  # other parts report a full disk
+            if why_unused is None:
+                path.unlink(missing_ok=True)
+            else:
+                warning = " ".join(describe_unused(why_unused).split())  # a task's error may have several lines
+                logger.warning("This validator %s", warning)
+                path.write_text(f"{warning}\n")
 
     def evaluate(self, duty: EvaluateBase) -> BaseEvaluation:
         """Return loss and metric of a certified model.
@@ -461,9 +479,9 @@ def _do(trace: str, settled: Sequence[frozenset[bytes]], work: Callable[..., T],
         raise TransientError(f"A scoring process cannot continue now: {error}", RETRY_S) from error
 
 
-def _prepare() -> tuple[bool, int]:
-    """Return whether the validator has triggers, and how many steps together are no larger than a model."""
-    return bool(_worker.probes), _worker.steps_per_model
+def _prepare() -> tuple[bool, int, str | None]:
+    """Return whether the worker has triggers, its ``steps_per_model``, and why it does not use the common examples."""
+    return bool(_worker.probes), _worker.steps_per_model, _worker.why_unused
 
 
 def _evaluate(duty: EvaluateBase) -> BaseEvaluation:

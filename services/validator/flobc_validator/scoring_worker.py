@@ -13,11 +13,12 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSteps
 from flobc.adapters.grpc import BlobClient
-from flobc.errors import FlobcError, UsageError, describe_origin
+from flobc.errors import DataError, FlobcError, UsageError, describe_origin
 from flobc.host.process_memory import (
     FLOAT32_BYTES,
     RELEASE_S,
@@ -28,6 +29,7 @@ from flobc.host.process_memory import (
 from flobc.learning.frameworks.pytorch.device import set_device
 from flobc.learning.frameworks.thread_limits import prepare_worker, renew_default_generators
 from flobc.learning.task_api.calls import assign_node
+from flobc.learning.task_api.common_examples import FILE_NAME, CommonExamples, decode_common_examples
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_spec import build_step_coding
 from flobc.learning.task_api.task import Task
@@ -63,6 +65,7 @@ class ScoringWorker:
         probes: The examples with which models are tested for backdoors; empty without triggers.
         find_nonfinite_value: Returns where the shard has a NaN or an infinite value, or None.
         steps_per_model: How many steps together are no larger than a model.
+        why_unused: Why the validator does not use the chain's common examples, as a clause, or None.
     """
 
     engine: LearningEngine
@@ -70,6 +73,7 @@ class ScoringWorker:
     probes: Sequence[Probe]
     find_nonfinite_value: Callable[[], str | None]
     steps_per_model: int
+    why_unused: str | None
 
     def measure_triggers(self, model: bytes) -> list[TriggerResult]:
         """Return what the validator's triggers do to the model with this digest."""
@@ -129,13 +133,35 @@ def _load_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker
     _ensure_first_model(task, genesis, settings)
     warm_up_validator(genesis)
 
+    common_examples, problem = load_common_examples(genesis, settings.genesis.with_name(FILE_NAME))
+    scorer = LocalScorer(engine, shard, common_examples)
+
     return ScoringWorker(
         engine=engine,
-        scorer=LocalScorer(engine, shard),
+        scorer=scorer,
         probes=build_probes(task, find_source(settings.data_sets, settings.seed), shard),
         find_nonfinite_value=lambda: find_nonfinite_validation_value(task, assignment, len(genesis.trainers)),
         steps_per_model=build_step_coding(genesis).steps_per_model,
+        why_unused=problem or scorer.refusal,
     )
+
+
+def load_common_examples(genesis: Genesis, path: Path) -> tuple[CommonExamples | None, str | None]:
+    """Return the chain's common examples from a file, or else why it does not hold them, as a clause (JOINT-3)."""
+    if not genesis.common_examples:
+        return None, None
+
+    advice = "copy the chain's file there, and restart the validator"
+    try:
+        common_examples = decode_common_examples(path.read_bytes())
+    except OSError as error:
+        return None, f"{path} cannot be read ({error.strerror}); {advice}"
+    except DataError:
+        return None, f"{path} is damaged; {advice}"
+
+    if common_examples.digest != genesis.common_examples:
+        return None, f"{path} has other examples than the genesis names; {advice}"
+    return common_examples, None
 
 
 def _build_engine(task: Task, genesis: Genesis, settings: ValidatorSettings) -> LearningEngine:

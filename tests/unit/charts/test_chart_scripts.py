@@ -14,6 +14,7 @@ from flobc.adapters.filesystem.key_files import claim_unused, create_key_file, l
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.chain.genesis_file import load_genesis_file
 from flobc.chain.invitations import find_join
+from flobc.learning.task_api.common_examples import FILE_NAME, decode_common_examples
 from flobc.learning.tasks import get_task
 from flobc.ops import release_data
 from flobc.ops.k8s_jobs import data_division
@@ -136,6 +137,19 @@ def test_every_node_can_enrol(published: Api, tmp_path: Path) -> None:
             assert FileModels(data / "models").get(genesis.initial_model) is not None
         else:
             assert (find_join(genesis, identity, "joiner", data / "invitation") is None) is (index == 0)
+
+
+def test_a_validator_gets_the_common_examples_beside_its_genesis(api: Api, tmp_path: Path) -> None:
+    """JOINT-3."""
+    done = run_genesis_job(api, {"chain": {"task": TASK, "options": ["--common-examples", "from-data"]}})
+    assert done.returncode == 0, done.stderr
+    mount(tmp_path / "chain", api.get_entries("configmaps", NAMES["CHAIN"]))
+    mount(tmp_path / "keys", api.get_entries("secrets", NAMES["VALIDATOR_KEYS"]))
+    (tmp_path / "data").mkdir()
+    assert enrol(tmp_path, "validator", 0).returncode == 0
+
+    common = decode_common_examples((tmp_path / "data" / FILE_NAME).read_bytes())
+    assert common.digest == load_genesis_file(tmp_path / "data" / "genesis").common_examples
 
 
 def test_the_first_model_is_computed_by_each_validator(api: Api, tmp_path: Path) -> None:

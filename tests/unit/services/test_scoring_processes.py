@@ -16,6 +16,7 @@ from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.prometheus import Metrics
 from flobc.errors import NotFoundError, TransientError, UsageError
+from flobc.learning.task_api.common_examples import FILE_NAME, build_common_examples, encode_common_examples
 from flobc.learning.tasks import get_task
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.payload_encryption import build_context, encrypt_chunks
@@ -26,12 +27,15 @@ from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.roles.duty_types import Assess, EvaluateBase
+from flobc.runtime.health_issues import COMMON_EXAMPLES_FILE_NAME, read_health_issues
 from flobc.runtime.settings import ValidatorSettings
 from flobc_validator import scoring_pool
 from flobc_validator.reading_stores import open_reading_stores
 from flobc_validator.scoring_pool import ScoringProcesses
+from flobc_validator.scoring_worker import load_common_examples
 from tests.support.dialogue import digest, identity
 from tests.support.payloads import build_payload
+from tests.support.scraping import scrape
 from tests.support.settings import make_settings
 
 RUN = make_settings(task="examples.numpy_task:task", trainers=2, validators=4)
@@ -177,3 +181,43 @@ def test_every_worker_forgets_the_sessions_of_a_deleted_key_although_another_has
         psutil.Process(processes.list_workers()[0]).kill()
         processes.drop_sessions()
         assert processes._call_each(can_read, jobs) == [False, False]
+
+
+def test_a_validator_takes_only_the_common_examples_that_the_genesis_names(tmp_path: Path) -> None:
+    """JOINT-3."""
+    common, other = (build_common_examples(build_shards(RUN, TASK).test, seed) for seed in (0, 1))
+    genesis = replace(PREPARED.genesis, common_examples=common.digest)
+    path = tmp_path / FILE_NAME
+
+    assert load_common_examples(PREPARED.genesis, path) == (None, None)
+    assert "cannot be read" in str(load_common_examples(genesis, path))
+    for data, cause in ((b"PK", "is damaged"), (encode_common_examples(other), "has other examples")):
+        path.write_bytes(data)
+        loaded, problem = load_common_examples(genesis, path)
+        assert loaded is None
+        assert cause in str(problem)
+
+    path.write_bytes(encode_common_examples(common))
+    loaded, problem = load_common_examples(genesis, path)
+    assert (loaded and loaded.digest, problem) == (common.digest, None)
+
+
+@pytest.mark.slow
+def test_a_validator_without_the_common_examples_continues_and_says_so(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """JOINT-3."""
+    common = build_common_examples(build_shards(RUN, TASK).test, seed=0)
+    genesis = replace(PREPARED.genesis, common_examples=common.digest)
+    settings = build_settings(tmp_path).model_copy(update={"genesis": tmp_path / "genesis"})
+
+    for is_unused in (True, False):
+        metrics = Metrics()
+        with closing(ScoringProcesses(settings, genesis, metrics)) as processes:
+            processes.prepare()
+            assert processes.evaluate(DUTY).report.loss > 0
+
+        assert scrape(metrics)["flobc_common_examples_unused", ()] == is_unused
+        assert len(read_health_issues(tmp_path, COMMON_EXAMPLES_FILE_NAME)) == is_unused
+        assert caplog.text.count("scores without the common examples") == 1
+        (tmp_path / FILE_NAME).write_bytes(encode_common_examples(common))

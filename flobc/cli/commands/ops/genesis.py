@@ -6,6 +6,7 @@ import dataclasses
 from pathlib import Path
 
 from flobc.chain.influence_bounds import describe_influence
+from flobc.chain.liar_tolerance import describe_liar_tolerance
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.click_extensions import command, option
 from flobc.cli.output import Console
@@ -22,6 +23,7 @@ from flobc.config.parameters import PARAMETERS, Given
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import ValueType, digest, expand_path
 from flobc.errors import UsageError
+from flobc.learning.task_api.common_examples import FILE_NAME
 from flobc.learning.task_api.task import Task
 from flobc.ops.local.system import create_system
 from flobc.preparation.member_names import GivenNames, validate_given_names
@@ -96,12 +98,17 @@ def _write_chain(settings: ResolvedSettings, task: Task, root: Path, names: Give
     new_genesis = load_genesis(root)
     chain_id = get_chain_id(new_genesis).hex()
     influence = describe_influence(new_genesis.params, new_genesis.trainers)
+    has_common = bool(new_genesis.common_examples)
+    tolerance = describe_liar_tolerance(new_genesis.params, settings.validators, has_common_examples=has_common)
     counts = {"trainers": settings.trainers, "validators": settings.validators}
     hint = (
         f"The chain's genesis is in {root}. The nodes' secret keys are in {root / 'nodes'}; keep a copy of them in a "
-        f"safe place. Influence on the model: {influence}."
+        f"safe place. Influence on the model: {influence}. With these settings, {tolerance}."
     )
-    console.answer({"directory": str(root), "chain": chain_id, **counts, "influence": influence}, chain_id, hint=hint)
+    if has_common:
+        hint += f" Each validator needs {root / FILE_NAME} beside its copy of the genesis."
+    data = {"directory": str(root), "chain": chain_id, **counts, "influence": influence, "liar_tolerance": tolerance}
+    console.answer(data, chain_id, hint=hint)
 
 
 def read_public_key(flag: str, key_or_path: str) -> bytes:
