@@ -4,7 +4,8 @@ Theory of operation: ``read_symptoms`` reduces a block to a few findings. ``find
 the last ``WINDOW`` blocks, and gives a notice for each one that recurs, usually in half of them. So a single bad round
 causes no notice, and a notice ends by itself. Logs, metrics, commands, the Python result and the explorer all use this
 module, so they say the same. Notices have no effect on the chain. Absent trainers are in no block, so ``absences.py``
-finds their notices in the state. If a chain has sites, the findings of ``site_table.py`` become notices too.
+finds their notices in the state. ``lost_weight.py`` finds the trainers that get too little weight. If a chain has
+sites, the findings of ``site_table.py`` become notices too.
 
 `flobc docs notices` has the thresholds and the measurements behind them.
 """
@@ -12,36 +13,35 @@ finds their notices in the state. If a chain has sites, the findings of ``site_t
 from __future__ import annotations
 
 import json
-import re
 import shlex
 from collections import Counter, deque
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from statistics import median_high, median_low
-from typing import Any, Literal, NamedTuple, get_args
+from typing import Any, Literal, get_args
 
 from flobc.analysis import convergence
 from flobc.analysis.convergence import Progress, has_converged, read_progress
-from flobc.analysis.overfitting import Losses, read_losses
-from flobc.analysis.site_table import (
-    SMALL_SHARE,
-    WINDOW,
-    SiteTable,
-    SiteTotals,
-    has_body,
-    is_repeated,
-    read_block_measurements,
+from flobc.analysis.lost_weight import (
+    Cause,
+    LostWeight,
+    ShareHistory,
+    UpdateShare,
+    count_due_sizes,
+    read_update_shares,
 )
+from flobc.analysis.overfitting import Losses, read_losses
+from flobc.analysis.recent_rounds import WINDOW, is_repeated
+from flobc.analysis.site_table import SiteTable, SiteTotals, has_body, read_block_measurements
 from flobc.chain.annotations import Annotations, SiteNodes
-from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Closing, Decision, Reason
+from flobc.protocol.blocks import Backstop, Block, Closing, Reason
 from flobc.protocol.identity import short_id
 from flobc.protocol.joint_scoring import read_loss
-from flobc.protocol.messages import Fault, Treatment
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.light_client import LightClient, require_certified
-from flobc.protocol.trust import Standing, WeightParams, count_sizes, get_agreed_sizes
+from flobc.protocol.trust import WeightParams, get_agreed_sizes
 
-Kind = Literal["left_out", "small_share", "large_claim", "slowed", "backstop", "no_progress", "site_data", "absent"]
+Kind = Literal["lost_weight", "large_claim", "slowed", "backstop", "no_progress", "site_data", "absent"]
 KINDS: tuple[Kind, ...] = get_args(Kind)
 
 MAX_SHOWN = 5
@@ -58,8 +58,6 @@ _POOR_LOSS = 0.7
 """Above this part of a constant answer's loss, honest updates rarely have negative scores. Later they often do."""
 _FAIR_LOSS = 0.5
 """Above this part, honest updates with a negative score are rarely long. Later the others' updates shrink."""
-_FITTED_LOSS = 0.25
-"""Below this part at every validator, updates vanish, and the ratios of their lengths say nothing."""
 _LONG_UPDATE = 1.6
 """Times the median length: above the honest updates of a fine-tuning, and below the usual bound of 2."""
 _OPPOSED_ROUNDS = 4
@@ -67,49 +65,32 @@ _OPPOSED_ROUNDS = 4
 _STEADY_ROUNDS = 3
 """Fewer losses show no convergence, so an attack in the last two rounds would not be reported."""
 
-_CHECK = "Check this site's codes, units and labels."
 _SITE_DATA_SENTENCES = {
-    "misfit": f"The model does not fit the data of {{}}: its loss is far above that of the other sites. {_CHECK}",
-    "misfit_and_lost_share": "The model does not fit the data of {}, and its updates get less than half of the share "
-    f"that its size would give. {_CHECK}",
+    "misfit": "The model does not fit the data of {}: its loss is far above that of the other sites. Check this "
+    "site's codes, units and labels.",
     "long_first_update": "The first update of {} was far longer than those of the other sites. Check the units of "
     "this site's inputs.",
 }
-_LEFT_OUT_REASONS = {
-    "harm": "validators gave them, or its earlier ones, low scores. Check its labels and "
-    "preprocessing. If these are right, its data may be of a kind that too few validators have; give "
-    "validators some of it",
-    "fault": "their payloads are faulty. Check that it runs the chain's release and task, and that its training does "
-    "not diverge",
-    "duplicate": "they are identical to other updates. Two trainers have the same data, or one copies the other",
-    "too_long": "they are much longer than the others. Check the scale of its data, and that it runs the chain's task",
-    "rule": "the aggregation rule drops them, as the shipped ones do with updates that differ from the majority",
-    "too_few": "fewer updates than the agreed minimum were usable, so the model took no step. Fix what keeps the "
-    "other updates out, or train with more sites or a lower minimum",
+_LOST_WEIGHT_ADVICE: dict[Cause, str] = {
+    "low_trust": "Check its labels and preprocessing.",
+    "low_score": "Check its labels and preprocessing.",
+    "fault": "Check that it runs the chain's release and task, and that its training does not diverge.",
+    "duplicate": "Check whether two trainers have the same data.",
+    "shortened": "Check the scale of its data.",
+    "late": "Give it a faster machine or fewer training steps.",
+    "rule": "Check its data.",
 }
-_SMALL_SHARE_REASONS = {
-    "clipped": "they are much longer than the others and are shortened. This also happens to an honest site once the "
-    "model fits the other sites' data. If it does not yet, check the scale of this site's data",
-    "stale": "they arrive late and are discounted. Give it a faster machine or fewer training steps",
-    "reweighted": "the aggregation rule lowers their weight, as the shipped ones do with updates that differ from "
-    "the majority",
-    "equal": "this chain gives all trainers the same weight",
-    "trust": "it is on probation, or validators' scores have lowered its trust. This also happens to an honest site "
-    "once the model has converged, or if its kind of data is common among the trainers or rare among the validators",
-}
-_MASKED_STALLS = {
+_STALLS = {
+    "too_few": "fewer updates than the agreed minimum were usable. Fix what keeps the other updates out, or train "
+    "with more trainers or a lower minimum.",
     "masked_steps": "the sum of the masked updates raised the loss, changed nothing or could not be unmasked. Unless "
     "the model has stopped improving, a trainer sends garbage or the learning rate is too high. With secure "
     "aggregation, the chain cannot tell which trainer it is.",
     "masking_keys": "a trainer or validator that the round needed had started again, with a new masking key. The "
     "validators' logs name such a trainer, and its own log says why it stops.",
 }
-_OTHER_RULE = "If its data only differs, change --aggregator with flobc ops reconfigure."
 _PLAN_ADVICE = {
-    "rule": _OTHER_RULE,
-    "reweighted": _OTHER_RULE,
-    "clipped": "If the site has far more examples, agree on them with --sizes in flobc ops reconfigure.",
-    "equal": "To change that, choose --weight-by examples with flobc ops reconfigure.",
+    "rule": "If its data only differs, change --aggregator with flobc ops reconfigure.",
     "claim": "Give it with --sizes, in a new run or in flobc ops reconfigure.",
     "stopped": "Start it again, or remove it with flobc ops reconfigure.",
 }
@@ -124,13 +105,10 @@ class BlockSymptoms:
         height: The block's height.
         is_scored: Whether validators assessed the block's updates.
         has_backstop: Whether the backstop shortened or cancelled the step.
-        left_out: The cause for each trainer without a share.
-        small: The cause for each trainer with a small share.
-        served: The trainers with a usual share.
-        opposed: The trainers with a negative score.
+        updates: The due and the real share of each trainer's update.
         large_claims: The claimed numbers of examples that are far above what counts.
         losses: The validators' losses of the parent's model, if the block states them.
-        masked_stall: The cause for which a round with secure aggregation left the model as it was.
+        stall: The cause for which the round left the model as it was, as a key of ``_STALLS``.
         has_learnt: False if most validators found the parent's model not clearly better than a constant answer.
         slowing: The trainers that worked against the others while the model was poor, and how often this round counts.
         progress: The input of ``has_converged``.
@@ -139,13 +117,10 @@ class BlockSymptoms:
     height: int
     is_scored: bool
     has_backstop: bool
-    left_out: Mapping[bytes, str]
-    small: Mapping[bytes, str]
-    served: tuple[bytes, ...]
-    opposed: tuple[bytes, ...]
+    updates: Mapping[bytes, UpdateShare]
     large_claims: Mapping[bytes, int] = field(default_factory=dict)
     losses: Losses | None = None
-    masked_stall: str | None = None
+    stall: str | None = None
     has_learnt: bool = True
     slowing: Mapping[bytes, int] = field(default_factory=dict)
     progress: Progress | None = None
@@ -159,14 +134,17 @@ class Notice:
         kind: Its group, by which metrics and alerts count it.
         cause: One word for programs.
         parties: The public keys of the trainers that it is about; none if it is about the whole chain.
-        sentences: The text for people, with ``{}`` for the parties' names. A second ``{}`` stands for them as the
-            value of an option.
+        sentences: The text for people, with ``{}`` for the parties' names.
+        known_to_differ: The trainers that the text proposes to name with ``--known-to-differ``.
+        has_ended: Whether it is about earlier rounds. Then it still describes the model, but raises no alert.
     """
 
     kind: Kind
     cause: str
     parties: tuple[bytes, ...]
     sentences: str
+    known_to_differ: tuple[bytes, ...] = ()
+    has_ended: bool = False
 
     def list_names(self, annotations: Annotations) -> list[str]:
         """Return the parties' names. A site's label from the data follows in brackets, if it could not be the name."""
@@ -179,24 +157,29 @@ class Notice:
 
     def describe(self, annotations: Annotations) -> str:
         """Return the text for people, with the evidence."""
-        names = self.list_names(annotations)
-
-        # Options take a site's label as the data spells it, or a trainer's number.
-        labels = {site.trainer: site.name for site in annotations.sites}
-        options = (labels.get(key, name) for key, name in zip(self.parties, names, strict=True))
-        value = shlex.quote(",".join(re.sub(r"^trainer-(\d+)(#\d+)?$", r"\1", option) for option in options))
-
-        text = self.sentences.format(", ".join(names), value)
+        text = self.sentences.format(", ".join(self.list_names(annotations)))
+        if self.known_to_differ:
+            return f"{text} {_propose_naming(self.known_to_differ, annotations)}"
         if annotations.study is None and self.cause in _PLAN_ADVICE:
             return f"{text} {_PLAN_ADVICE[self.cause]}"
         return text
 
 
+def _propose_naming(trainers: Sequence[bytes], annotations: Annotations) -> str:
+    """Return how to name these trainers as known to differ, in the form that the reader's kind of chain accepts."""
+    condition = "If you trust this trainer and its data is only unusual"
+    names = {key: annotations.names.get(key, key.hex()) for key in trainers}
+    if annotations.is_run or annotations.study is not None:
+        labels = {site.trainer: site.name for site in annotations.sites}  # a run takes them as the data spells them
+        value = shlex.quote(",".join(labels.get(key, name) for key, name in names.items()))
+        return f"{condition}, start a new run or study with --known-to-differ {value}."
+
+    value = shlex.quote(",".join(names.values()))
+    return f"{condition}, name it with `flobc ops reconfigure propose PATH --known-to-differ {value} --out plan`."
+
+
 def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
     """Return the findings of a certified block, under the params that were in force for it."""
-    decisions = block.body.decisions
-    shares = {decision.trainer: decision.share for decision in decisions if decision.share}
-    small_shares = _find_small_shares(params.weights, block) if shares else {}
     slowing = {key: count for key, count in _find_slowing(block).items() if key not in params.scoring.known_to_differ}
     parent_losses = [parent for parent, _ in _list_relative_losses(block)]
 
@@ -204,37 +187,25 @@ def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
         height=block.height,
         is_scored=bool(block.body.passes),
         has_backstop=block.header.backstop > Backstop.PLAIN_STEP,  # a plain step is what FedAvg would take
-        left_out=_find_left_out(block, served=shares),
-        small=small_shares,
-        served=tuple(key for key in shares if key not in small_shares),
-        opposed=tuple(decision.trainer for decision in decisions if decision.is_scored and decision.score < 0),
+        updates=read_update_shares(params.weights, block),
         large_claims=_read_large_claims(params.weights, block),
         losses=read_losses(block),
-        masked_stall=_classify_masked_stall(block),
+        stall=_classify_stall(block),
         has_learnt=_has_learnt(block),
         slowing=slowing,
         progress=read_progress(block, parent_losses),
     )
 
 
-def _find_left_out(block: Block, served: Container[bytes]) -> dict[bytes, str]:
-    """Return, by trainer, why its update in the block got no share. Trainers in ``served`` have a share."""
-    left_out = {}
-    for decision in block.body.decisions:
-        cause = _explain_exclusion(decision)
-        # A round that only records masking keys uses no update. ``_find_masked_stalls`` reports such rounds.
-        has_own_notice = cause == "too_few" and block.header.closing is Closing.KEYS
-        if decision.trainer not in served and cause is not None and not has_own_notice:
-            left_out[decision.trainer] = cause
-    return left_out
-
-
 def _read_large_claims(params: WeightParams, block: Block) -> dict[bytes, int]:
     """Return the claimed sizes that are far above what counts, by trainer."""
     if params.weight_by != "examples":
         return {}
-    updates = _list_sizes(params, block)
-    return {update.decision.trainer: update.size for update in updates if update.size > _LARGE_CLAIM * update.counted}
+
+    agreed = get_agreed_sizes(params)
+    counted_sizes = count_due_sizes(params, block.body)
+    claims = {header.trainer: header.num_examples for header in block.body.headers if header.trainer not in agreed}
+    return {key: claim for key, claim in claims.items() if claim > _LARGE_CLAIM * counted_sizes[key]}
 
 
 def _list_relative_losses(block: Block) -> list[tuple[float, float]]:
@@ -283,10 +254,10 @@ def _find_slowing(block: Block) -> dict[bytes, int]:
     return slowing
 
 
-def _classify_masked_stall(block: Block) -> str | None:
-    """Return why a round with secure aggregation left the model unchanged, as a key of ``_MASKED_STALLS``.
+def _classify_stall(block: Block) -> str | None:
+    """Return why a round left the model unchanged, as a key of ``_STALLS``.
 
-    Return None if the round changed the model, or if it is normal that it did not.
+    Return None if the round changed the model, if it is normal that it did not, or if ``_find_backstop`` reports it.
     """
     body = block.body
 
@@ -294,7 +265,10 @@ def _classify_masked_stall(block: Block) -> str | None:
     if block.header.closing is Closing.KEYS:
         return "masking_keys" if block.height > 1 else None
 
-    # No sum was opened. That is a stall only if updates were waiting for it.
+    if any(decision.reason is Reason.TOO_FEW for decision in body.decisions):
+        return "too_few"
+
+    # No sum of masked updates was opened. That is a stall only if updates were waiting for it.
     if body.unmasking is None:
         has_unopened_updates = any(decision.reason is Reason.NOT_UNMASKED for decision in body.decisions)
         return "masked_steps" if has_unopened_updates else None
@@ -320,30 +294,28 @@ def _is_clearly_below(loss: float, other: float) -> bool:
 
 def encode_symptoms(symptoms: BlockSymptoms) -> str:
     """Return the findings as JSON text, for a cache."""
-    mappings = (symptoms.left_out, symptoms.small, symptoms.large_claims, symptoms.slowing)
+    mappings = (symptoms.updates, symptoms.large_claims, symptoms.slowing)
     values = [{key.hex(): value for key, value in by_key.items()} for by_key in mappings]
-    keys = [[key.hex() for key in group] for group in (symptoms.served, symptoms.opposed)]
-    flags = [symptoms.is_scored, symptoms.has_backstop, symptoms.masked_stall, symptoms.has_learnt]
-    return json.dumps([symptoms.height, *flags, values, keys, symptoms.losses, symptoms.progress])
+    flags = [symptoms.is_scored, symptoms.has_backstop, symptoms.stall, symptoms.has_learnt]
+    return json.dumps([symptoms.height, *flags, values, symptoms.losses, symptoms.progress])
 
 
 def decode_symptoms(text: str) -> BlockSymptoms:
     """Return the findings that ``encode_symptoms`` wrote."""
-    height, is_scored, has_backstop, masked_stall, has_learnt, values, keys, losses, progress = json.loads(text)
-    left_out, small, large_claims, slowing = map(_decode_keys, values)
-    served, opposed = keys
+    height, is_scored, has_backstop, stall, has_learnt, values, losses, progress = json.loads(text)
+    updates, large_claims, slowing = map(_decode_keys, values)
 
     return BlockSymptoms(
         height=height,
         is_scored=is_scored,
         has_backstop=has_backstop,
-        left_out=left_out,
-        small=small,
-        served=tuple(map(bytes.fromhex, served)),
-        opposed=tuple(map(bytes.fromhex, opposed)),
+        updates={
+            key: UpdateShare(due, real, cause, tuple(detail), is_opposed)
+            for key, (due, real, cause, detail, is_opposed) in updates.items()
+        },
         large_claims=large_claims,
         losses=None if losses is None else Losses(*losses),
-        masked_stall=masked_stall,
+        stall=stall,
         has_learnt=has_learnt,
         slowing=slowing,
         progress=None if progress is None else Progress(*progress),
@@ -354,151 +326,70 @@ def _decode_keys(by_hex: Mapping[str, Any]) -> dict[bytes, Any]:
     return {bytes.fromhex(key): value for key, value in by_hex.items()}
 
 
-def _explain_exclusion(decision: Decision) -> str | None:
-    """Return why an update has no share, or None if that needs no notice about its trainer."""
-    if decision.reason in (Reason.LOW_SCORE, Reason.LOW_TRUST):
-        return "harm"
-    if decision.reason is Reason.FAULT:
-        return "too_long" if decision.fault is Fault.NORM_BOUND else "fault"
-    if decision.reason in (Reason.DUPLICATE, Reason.TOO_FEW):
-        return decision.reason.name.lower()
-    return {Treatment.TOO_LONG: "too_long", Treatment.LEFT_OUT: "rule"}.get(decision.treatment)
-
-
-class _SizedUpdate(NamedTuple):
-    """A scored update, its agreed or claimed number of examples, and how many of them count (AGG-W2)."""
-
-    decision: Decision
-    size: int
-    counted: int
-
-
-def _list_sizes(params: WeightParams, block: Block) -> list[_SizedUpdate]:
-    """Return each scored update of a block with its sizes."""
-    agreed_sizes = get_agreed_sizes(params)
-    scored_decisions = []
-    standings = []
-    for decision, header in zip(block.body.decisions, block.body.headers, strict=True):
-        if decision.is_scored:
-            scored_decisions.append(decision)
-            standings.append(Standing(1, max(1, header.num_examples), agreed_sizes.get(decision.trainer, 0)))
-
-    counted_sizes = count_sizes(params, standings, standings)
-    return [
-        _SizedUpdate(decision, standing.agreed or standing.num_examples, counted_size)
-        for decision, standing, counted_size in zip(scored_decisions, standings, counted_sizes, strict=True)
-    ]
-
-
-def _find_small_shares(params: WeightParams, block: Block) -> dict[bytes, str]:
-    """Return the trainers whose share of the block's step is far below their share of the examples, each with a cause.
-
-    A cause is a key of ``_SMALL_SHARE_REASONS``. Only updates that have a share are compared.
-    """
-    used_updates = [update for update in _list_sizes(params, block) if update.decision.share]
-    total_size = sum(update.size for update in used_updates)
-    total_counted = sum(update.counted for update in used_updates)
-    total_share = sum(update.decision.share for update in used_updates)
-    total_weight = sum(update.decision.weight for update in used_updates)
-    largest_clip = max(1, *(update.decision.clip for update in used_updates))
-    is_fitted = max((parent for parent, _ in _list_relative_losses(block)), default=1) < _FITTED_LOSS
-
-    causes = {}
-    for decision, size, counted_size in used_updates:
-        expected_share = size / total_size
-        if params.weight_by != "equal":  # a share that is lost to the limit on claimed sizes has its own notice
-            expected_share = min(expected_share, counted_size / total_counted)
-
-        # Once the model fits the data, the lengths of updates say nothing, so a share lost to clipping is excused.
-        relative_clip = decision.clip / largest_clip
-        excused_factor = relative_clip if is_fitted else 1
-        if decision.share >= SMALL_SHARE * expected_share * excused_factor * total_share:
-            continue
-
-        # The cause is the factor that lowered the share most.
-        share_before_rule = max(1, decision.weight * decision.discount * decision.clip)
-        factors = {
-            "clipped": 1 if is_fitted else relative_clip,
-            "stale": decision.discount / FACTOR_ONE,
-            "reweighted": decision.share * FACTOR_ONE**2 / share_before_rule,
-            "equal": counted_size / total_counted / expected_share,
-            "trust": decision.weight * total_counted / max(1, total_weight * counted_size),
-        }
-        causes[decision.trainer] = min(factors, key=factors.__getitem__)
-    return causes
-
-
 def find_notices(
-    recent: Sequence[BlockSymptoms], table: SiteTable | None, *, is_converged: bool = False
+    recent: Sequence[BlockSymptoms],
+    lost_weights: Iterable[LostWeight] = (),
+    table: SiteTable | None = None,
+    *,
+    is_converged: bool = False,
 ) -> list[Notice]:
     """Return the notices for the findings of the last blocks. Those about the whole chain come first.
 
     Args:
         recent: The findings of at most ``WINDOW`` blocks, oldest first.
-        table: The table of sites, or None if the chain has no sites.
+        lost_weights: The trainers that lost weight in these blocks.
+        table: The table of sites, or None if the chain has no sites. It also knows of earlier losses of weight.
         is_converged: Whether the model has converged. Then it is normal that sums of masked updates are refused.
     """
-    chain_notices = _find_masked_stalls(recent) or _find_backstop(recent) or _find_no_progress(recent)
+    chain_notices = _find_stalls(recent) or _find_backstop(recent) or _find_no_progress(recent)
     if is_converged:
         chain_notices = [notice for notice in chain_notices if notice.cause != "masked_steps"]
 
-    site_notices = list_site_notices(table)
-    flagged_trainers = {key for notice in site_notices for key in notice.parties}
+    site_trainers = {row.trainer for row in table.rows} if table is not None else set()
+    other_losses = [loss for loss in lost_weights if loss.trainer not in site_trainers]
+    trainer_notices = list_site_notices(table) + [_build_lost_weight_notice(loss) for loss in other_losses]
 
-    # An honest site loses weight once the model fits its data. So low trust or clipping gets no notice at a site that
-    # the model fits, that is known to differ, or that already has a notice about its data.
-    excused_trainers = set(flagged_trainers)
-    if table is not None:
-        for row in table.rows:
-            is_fitted = row.validation_loss is not None and row.finding is None
-            if is_fitted or row.is_known_to_differ:
-                excused_trainers.add(bytes.fromhex(row.trainer))
-    exempt_by_cause = {"harm": flagged_trainers, "trust": excused_trainers, "clipped": excused_trainers}
-    trainer_notices = [
-        notice
-        for notice in _find_trainer_notices(recent)
-        if notice.parties[0] not in exempt_by_cause.get(notice.cause, ())
-    ]
+    explained_trainers = {key for notice in trainer_notices for key in notice.parties}
+    return chain_notices + trainer_notices + _find_slowed(recent, explained_trainers) + _find_large_claims(recent)
 
-    return (
-        chain_notices
-        + site_notices
-        + _find_slowed(recent, flagged_trainers)
-        + trainer_notices
-        + _find_large_claims(recent)
+
+def _build_lost_weight_notice(loss: LostWeight) -> Notice:
+    sentences = (
+        f"The updates of {{}} got {loss.kept:.0%} of the weight that its size would give in the rounds {loss.first} to "
+        f"{loss.last}, because {loss.explanation}. {_LOST_WEIGHT_ADVICE[loss.cause]}"
     )
+    known_to_differ = tuple(map(bytes.fromhex, loss.known_to_differ))
+    return Notice("lost_weight", loss.cause, (bytes.fromhex(loss.trainer),), sentences, known_to_differ, loss.has_ended)
 
 
 def list_site_notices(table: SiteTable | None) -> list[Notice]:
-    """Return what to check at the sites that stand out in a table, unless they are known to differ."""
+    """Return the notices about the sites that lost weight, or whose data stands out and is not known to differ."""
     if table is None:
         return []
 
-    notices = []
+    notices = [_build_lost_weight_notice(loss) for loss in table.lost_weights]
     for row in table.rows:
         if row.finding is not None and row.finding in _SITE_DATA_SENTENCES and not row.is_known_to_differ:
             sentences = _SITE_DATA_SENTENCES[row.finding]
-            if table.can_mark and row.finding != "misfit":
-                sentences += " If its data is right, train again with --known-to-differ {}."
             if len(table.rows) == 2:
                 sentences += " With two sites, the mistake can also be at the other one, so check both."
             notices.append(Notice("site_data", row.finding, (bytes.fromhex(row.trainer),), sentences))
     return notices
 
 
-def _find_masked_stalls(recent: Sequence[BlockSymptoms]) -> list[Notice]:
-    """Return a notice if most rounds with secure aggregation take no step.
+def _find_stalls(recent: Sequence[BlockSymptoms]) -> list[Notice]:
+    """Return a notice if most rounds take no step, for too few updates or because of secure aggregation.
 
     The notice is given even if the model has already learnt much, because such a stall does not end by itself.
     """
-    causes = Counter(symptoms.masked_stall for symptoms in recent if symptoms.masked_stall)
+    causes = Counter(symptoms.stall for symptoms in recent if symptoms.stall)
     if not is_repeated(causes.total(), len(recent)):
         return []
 
     ((cause, _),) = causes.most_common(1)
     because = "because" if len(causes) == 1 else "mostly because"
     what = f"The model took no step in {causes.total()} of the last {len(recent)} rounds"
-    return [Notice("backstop", cause, (), f"{what}, {because} {_MASKED_STALLS[cause]}")]
+    return [Notice("backstop", cause, (), f"{what}, {because} {_STALLS[cause]}")]
 
 
 def _find_backstop(recent: Sequence[BlockSymptoms]) -> list[Notice]:
@@ -538,12 +429,12 @@ def _find_no_progress(recent: Sequence[BlockSymptoms]) -> list[Notice]:
     return [Notice("no_progress", "high_loss", (), sentences)]
 
 
-def _find_slowed(recent: Sequence[BlockSymptoms], explained: set[bytes]) -> list[Notice]:
+def _find_slowed(recent: Sequence[BlockSymptoms], explained: Container[bytes]) -> list[Notice]:
     """Return a notice for each trainer whose updates keep working against the others.
 
     Args:
         recent: The findings of the last blocks, oldest first.
-        explained: The trainers that already have a notice about their data, and get no second one.
+        explained: The trainers that already have a notice about their data or weight, and get no second one.
     """
     scored_rounds = [symptoms for symptoms in recent if symptoms.is_scored]
     advice = "The model may be unfinished, so train for more rounds."
@@ -554,7 +445,7 @@ def _find_slowed(recent: Sequence[BlockSymptoms], explained: set[bytes]) -> list
     trainers: set[bytes] = set()
     for symptoms in recent:
         counts.update(symptoms.slowing)
-        trainers.update(symptoms.left_out, symptoms.small, symptoms.served, symptoms.opposed)
+        trainers.update(symptoms.updates)
 
     # Attackers can make an honest update get a negative score too, so only the worst third of the trainers is named.
     notices = []
@@ -582,14 +473,9 @@ def _had_converged(scored: Sequence[BlockSymptoms], trainer: bytes) -> bool:
     return scored[-1].has_learnt and not has_changed
 
 
-def _count_rounds(recent: Sequence[BlockSymptoms]) -> Counter[bytes]:
-    """Return in how many of these blocks each trainer's update was used or left out."""
-    return Counter(key for symptoms in recent for key in (*symptoms.left_out, *symptoms.small, *symptoms.served))
-
-
 def _find_large_claims(recent: Sequence[BlockSymptoms]) -> list[Notice]:
     """Return a notice for each trainer that keeps claiming far more examples than count."""
-    rounds_with_update = _count_rounds(recent)
+    rounds_with_update = Counter(key for symptoms in recent for key in symptoms.updates)
     rounds_with_claim = Counter(key for symptoms in recent for key in symptoms.large_claims)
     newest_claims = {key: claim for symptoms in recent for key, claim in symptoms.large_claims.items()}
 
@@ -602,36 +488,6 @@ def _find_large_claims(recent: Sequence[BlockSymptoms]) -> list[Notice]:
                 "true one."
             )
             notices.append(Notice("large_claim", "claim", (key,), sentences))
-    return notices
-
-
-def _find_trainer_notices(recent: Sequence[BlockSymptoms]) -> list[Notice]:
-    """Return a notice for each trainer whose updates keep getting no share, or a small one."""
-    notices = []
-    for key, rounds in sorted(_count_rounds(recent).items()):
-        exclusion_causes = Counter(symptoms.left_out[key] for symptoms in recent if key in symptoms.left_out)
-        small_share_causes = Counter(symptoms.small[key] for symptoms in recent if key in symptoms.small)
-        num_affected = exclusion_causes.total() + small_share_causes.total()
-        if not is_repeated(num_affected, rounds):
-            continue
-
-        kind: Kind = "left_out" if exclusion_causes.total() >= small_share_causes.total() else "small_share"
-        if kind == "left_out":
-            ((cause, _),) = exclusion_causes.most_common(1)
-            observation = f"were left out in {exclusion_causes.total()}"
-            if small_share_causes:
-                observation += f" and had a small share in {small_share_causes.total()}"
-            reason = _LEFT_OUT_REASONS[cause]
-        else:
-            ((cause, _),) = small_share_causes.most_common(1)
-            observation = f"had less than a third of the share that its examples would give in {num_affected}"
-            reason = _SMALL_SHARE_REASONS[cause]
-
-        sentences = f"The updates of {{}} {observation} of its last {rounds} rounds, because {reason}."
-        if cause in ("harm", "trust"):
-            num_negative = sum(key in symptoms.opposed for symptoms in recent)
-            sentences += f" Its score was negative in {num_negative} of these rounds."
-        notices.append(Notice(kind, cause, (key,), sentences))
     return notices
 
 
@@ -651,6 +507,7 @@ class NoticeWatch:
         self._params = params
         self._sites = sites
         self._totals = SiteTotals()
+        self._history = ShareHistory()
         self._recent: deque[BlockSymptoms] = deque(maxlen=convergence.BLOCKS)
         self.height = 0
         for block in blocks:
@@ -658,9 +515,12 @@ class NoticeWatch:
 
     def add(self, block: Block) -> None:
         """Add the next certified block."""
-        self._recent.append(read_symptoms(self._params, block))
+        symptoms = read_symptoms(self._params, block)
+        self._recent.append(symptoms)
+        self._history.add(self._params, block.height, symptoms.updates)
         if self._sites:
-            self._totals.add(read_block_measurements(block))
+            self._totals.add(self._params, read_block_measurements(block), symptoms.updates)
+
         if block.header.next_configuration is not None:
             self._params = block.header.next_configuration.params
         self.height = block.height
@@ -694,7 +554,8 @@ class NoticeWatch:
     def list_notices(self) -> list[Notice]:
         """Return the notices that hold now."""
         recent = [symptoms for symptoms in self._recent if symptoms.height > self.height - WINDOW]
-        return find_notices(recent, self.build_table(), is_converged=bool(self.find_convergence()))
+        lost_weights = self._history.find_recent(self._params).values()
+        return find_notices(recent, lost_weights, self.build_table(), is_converged=bool(self.find_convergence()))
 
     def find_convergence(self) -> bool | None:
         """Return whether the model has converged, or None if too few of the chain's last blocks were added."""
@@ -726,7 +587,7 @@ def list_site_warnings(table: SiteTable | None) -> list[str]:
     if table is None:
         return []
     names = {bytes.fromhex(row.trainer): row.site for row in table.rows}
-    return list_sentences(list_site_notices(table), Annotations(names))
+    return list_sentences(list_site_notices(table), Annotations(names, is_run=True))
 
 
 def list_sentences(notices: Sequence[Notice], annotations: Annotations) -> list[str]:

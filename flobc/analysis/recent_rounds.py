@@ -7,9 +7,18 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from statistics import fmean
 
-from flobc.analysis.site_table import WINDOW
 from flobc.protocol.blocks import Block
 from flobc.protocol.parameter_fields import compute_lower_median
+
+WINDOW = 10
+"""Number of newest blocks from which findings and notices are computed."""
+FEWEST_BLOCKS = 3
+"""A finding counts only if this many blocks have it."""
+
+
+def is_repeated(count: int, blocks: int) -> bool:
+    """Return whether a finding in ``count`` of this many recent blocks is more than chance."""
+    return count >= FEWEST_BLOCKS and 2 * count >= blocks
 
 
 @dataclass(frozen=True)

@@ -15,16 +15,18 @@ from __future__ import annotations
 import math
 import statistics
 from collections import defaultdict, deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal
 
+from flobc.analysis.lost_weight import LostWeight, ShareHistory, UpdateShare, read_update_shares
+from flobc.analysis.recent_rounds import WINDOW, is_repeated
 from flobc.chain.annotations import SiteNodes
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.chain_metric import NO_METRIC
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, compute_progress, read_loss
-from flobc.protocol.params import ChainParams, is_trust_by_evidence
+from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.light_client import require_certified
 from flobc.protocol.trust import get_agreed_sizes
 
@@ -32,18 +34,10 @@ if TYPE_CHECKING:
     from flobc.analysis.site_tests import SiteTests
     from flobc.chain.readers import ChainReader
 
-WINDOW = 10
-"""Number of newest blocks from which findings and notices are computed."""
-FEWEST_BLOCKS = 3
-"""A finding counts only if this many blocks have it."""
-SMALL_SHARE = 1 / 3
-"""A share is small if it is below this part of the share that the trainer's examples would give."""
-_LOST_SHARE = 1 / 2
-"""Below this part of its share by size, the rules may be the reason why the model does not fit a site."""
 _LAG = 1 / 2
 """The model does not fit a site that lacks this part of the others' progress. Small sites lack a third by chance."""
-_LAG_WITH_LOST_SHARE = 1 / 5
-"""The same for a site that also loses its share. Chance rarely causes both."""
+_LOSS_RATIO = 2
+"""The site's loss must also be this many times the others', because they may have made little progress."""
 _VALIDATED = 1 / 4
 """Validation examples per example of a site's size, which blocks do not state. By default, it is a fifth to a third."""
 _LONG_UPDATE = 4
@@ -52,12 +46,11 @@ _TRAINED_PPM = 500_000
 """From this progress on, sites that a model fits have such short updates that any site with new data seems long."""
 _LOSS_ONE = 1 << LOSS_UNIT_BITS
 
-Finding = Literal["misfit", "misfit_and_lost_share", "long_first_update", "small_share"]
+Finding = Literal["misfit", "long_first_update", "lost_weight"]
 _REMARKS: dict[Finding, str] = {
     "misfit": "the model does not fit this site's data",
-    "misfit_and_lost_share": "the model does not fit this site's data; it loses much of its share",
     "long_first_update": "its first update was far longer than the others",
-    "small_share": "it had far less than its share",
+    "lost_weight": "it had far less than its share",
 }
 
 
@@ -179,14 +172,14 @@ def _show(value: float | None) -> str:
 class SiteTable:
     """The sites by name, according to the blocks ``first`` to ``height``.
 
-    ``metric`` names the chain's metric. ``can_mark`` says whether its rules read the mark "known to differ".
+    ``metric`` names the chain's metric. ``lost_weights`` says which sites have lost weight, and why.
     """
 
     first: int
     height: int
     rows: tuple[SiteRow, ...]
     metric: str
-    can_mark: bool
+    lost_weights: tuple[LostWeight, ...] = ()
 
 
 def describe_cells(table: SiteTable | None, tests: SiteTests | None = None) -> str:
@@ -207,7 +200,7 @@ def list_cells(table: SiteTable | None, tests: SiteTests | None = None) -> tuple
     """Return the titles and rows of one table for people, with a run's test results. Empty columns are left out.
 
     >>> row = SiteRow("west", "ab", 500, True, 300, 0.2, 0.25, None, None, False, None)
-    >>> list_cells(SiteTable(1, 10, (row,), "accuracy", can_mark=True))
+    >>> list_cells(SiteTable(1, 10, (row,), "accuracy"))
     (['site', 'size', 'share', 'by size'], [['west', '500 agreed', '20.0%', '25.0%']])
     """
     # Each line maps column titles to cells. Its key is the site's name, and whether the site trained the model alone.
@@ -232,11 +225,6 @@ def list_cells(table: SiteTable | None, tests: SiteTests | None = None) -> tuple
     return ["site", *titles], rows
 
 
-def is_repeated(count: int, blocks: int) -> bool:
-    """Return whether a finding in ``count`` of this many recent blocks is more than chance."""
-    return count >= FEWEST_BLOCKS and 2 * count >= blocks
-
-
 class SiteTotals:
     """Sums the numbers of a chain's blocks. ``height`` is that of the newest one."""
 
@@ -249,18 +237,25 @@ class SiteTotals:
         self._metrics: Mapping[str, float] = {}
         self._baselines: Mapping[str, float] = {}
         self._first_norms: Mapping[str, int] = {}
+        self._history = ShareHistory()
         self._recent: deque[BlockMeasurements] = deque(maxlen=WINDOW)
 
-    def add(self, measurements: BlockMeasurements) -> None:
-        """Add the next block. After a gap, the sums begin again."""
+    def add_block(self, params: ChainParams, block: Block) -> None:
+        """Add the next certified block, with the params that were in force for it."""
+        self.add(params, read_block_measurements(block), read_update_shares(params.weights, block))
+
+    def add(self, params: ChainParams, measurements: BlockMeasurements, updates: Mapping[bytes, UpdateShare]) -> None:
+        """Add what was read from the next block. After a gap, the sums begin again."""
         if self._first == 0 or measurements.height != self.height + 1:  # the first block, or the first after a gap
             self._first = measurements.height
             self._shares.clear()
+            self._history = ShareHistory()
             self._losses = {}
             self._metrics = {}
 
         self.height = measurements.height
         self._claims.update(measurements.claims)
+        self._history.add(params, measurements.height, updates)
         for key, share in measurements.shares.items():
             self._shares[key] += share
 
@@ -285,7 +280,8 @@ class SiteTotals:
         for block_height in range(max(self.height + 1, reader.first), height + 1):
             block = reader.block(block_height)
             if block is not None and has_body(block):
-                self.add(read_block_measurements(require_certified(reader.light_client, block, block_height)))
+                require_certified(reader.light_client, block, block_height)
+                self.add_block(reader.light_client.get_configuration(block_height).params, block)
 
     def build_table(self, params: ChainParams, sites: Sequence[SiteNodes], metric: str) -> SiteTable | None:
         """Return the table of sites, or None if there is no site or no block.
@@ -297,10 +293,15 @@ class SiteTotals:
         """
         if not sites or not self.height:
             return None
-        rows = sorted(self._list_rows(params, sites), key=lambda row: row.site)
-        return SiteTable(self._first, self.height, tuple(rows), metric, is_trust_by_evidence(params))
 
-    def _list_rows(self, params: ChainParams, sites: Sequence[SiteNodes]) -> Iterator[SiteRow]:
+        losses = self._history.find_all(params)
+        rows = sorted(self._list_rows(params, sites, losses), key=lambda row: row.site)
+        lost_weights = tuple(losses[key] for row in rows if (key := bytes.fromhex(row.trainer)) in losses)
+        return SiteTable(self._first, self.height, tuple(rows), metric, lost_weights)
+
+    def _list_rows(
+        self, params: ChainParams, sites: Sequence[SiteNodes], with_lost_weight: Container[bytes]
+    ) -> Iterator[SiteRow]:
         """Yield each site's row. A site's size is the agreed one, or else the newest that its trainer claimed."""
         agreed_sizes = get_agreed_sizes(params.weights)
         sizes = [agreed_sizes.get(site.trainer) or self._claims.get(site.trainer.hex()) for site in sites]
@@ -323,33 +324,18 @@ class SiteTotals:
                 validation_loss=None if site.validator is None else self._losses.get(site.validator.hex()),
                 validation_metric=None if site.validator is None else self._metrics.get(site.validator.hex()),
                 is_known_to_differ=site.trainer in params.scoring.known_to_differ,
-                finding=self._diagnose(site, share, size_share or 0, weights),
+                finding=self._diagnose(site, weights, with_lost_weight),
             )
 
     def _diagnose(
-        self, site: SiteNodes, share: float | None, size_share: float, weights: Mapping[str, int]
+        self, site: SiteNodes, weights: Mapping[str, int], with_lost_weight: Container[bytes]
     ) -> Finding | None:
-        """Return the most important finding about a site, or None if nothing stands out.
-
-        Args:
-            site: The site's trainer and validator.
-            share: Its mean share of the steps, or None if no block took a step.
-            size_share: Its share of all examples.
-            weights: The size of each validator's site, by the validator's key in hexadecimal.
-        """
-        trainer = site.trainer.hex()
-        if site.validator is not None:
-            recent_shares = [
-                block.shares.get(trainer, 0) for block in self._recent if block.shares and trainer in block.claims
-            ]
-            has_lost_share = bool(recent_shares) and statistics.fmean(recent_shares) < _LOST_SHARE * size_share
-            if self._keeps_lagging(site.validator.hex(), _LAG_WITH_LOST_SHARE if has_lost_share else _LAG, weights):
-                return "misfit_and_lost_share" if has_lost_share else "misfit"
-            if self._starts_long(trainer):
-                return "long_first_update"
-
-        is_small = share is not None and share < SMALL_SHARE * size_share
-        return "small_share" if is_small and len(self._recent) >= FEWEST_BLOCKS else None
+        """Return the most important finding about a site, or None. ``weights`` are those of ``_keeps_lagging``."""
+        if site.validator is not None and self._keeps_lagging(site.validator.hex(), weights):
+            return "misfit"
+        if site.validator is not None and self._starts_long(site.trainer.hex()):
+            return "long_first_update"
+        return "lost_weight" if site.trainer in with_lost_weight else None
 
     def _starts_long(self, trainer: str) -> bool:
         """Return whether a trainer's update in block 1 is far longer than the median of the other trainers' updates.
@@ -364,17 +350,16 @@ class SiteTotals:
         size_ratio = self._claims[trainer] / (_find_others_median(self._claims, trainer) or 1)
         return self._first_norms[trainer] > max(_LONG_UPDATE, size_ratio) * usual_norm
 
-    def _keeps_lagging(self, validator: str, part: float, weights: Mapping[str, int]) -> bool:
+    def _keeps_lagging(self, validator: str, weights: Mapping[str, int]) -> bool:
         """Return whether a validator's loss is far above the others' loss, in the newest and in most recent blocks.
 
-        A validator lags in a block if its excess loss passes two limits. The first is ``part`` of the others' progress
+        A validator lags in a block if its excess loss passes two limits. The first is ``_LAG`` of the others' progress
         since the start; a ratio of losses alone would not do, because near 0 any ratio occurs by chance. The second
-        covers the case that the others have hardly progressed: the loss must also be ``1 + 2 * part`` times theirs,
+        covers the case that the others have hardly progressed: the loss must also be ``_LOSS_RATIO`` times theirs,
         with a margin of one standard error.
 
         Args:
             validator: The validator's key in hexadecimal.
-            part: The part of the others' progress that the validator must lack, from 0 to 1.
             weights: The size of each validator's site, by the validator's key in hexadecimal.
         """
         start_loss = _find_others_median(self._baselines, validator)
@@ -384,13 +369,13 @@ class SiteTotals:
         # The losses of single examples vary by about as much as their mean, so the relative standard error of the mean
         # over n validation examples is about 1 / sqrt(n).
         relative_error = 1 / math.sqrt(_VALIDATED * weights[validator])
-        min_loss_ratio = (1 + 2 * part) * (1 + relative_error)
+        min_loss_ratio = _LOSS_RATIO * (1 + relative_error)
 
         lags = []
         for block in self._recent:
             others_loss = _find_others_loss(block.losses, validator, weights)
             if validator in block.losses and others_loss is not None:
-                tolerance = max(part * (start_loss - others_loss), (min_loss_ratio - 1) * abs(others_loss))
+                tolerance = max(_LAG * (start_loss - others_loss), (min_loss_ratio - 1) * abs(others_loss))
                 lags.append(block.losses[validator] - others_loss > tolerance)
         return is_repeated(sum(lags), len(lags)) and lags[-1]
 

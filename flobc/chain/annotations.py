@@ -67,6 +67,7 @@ class Annotations:
         attacks: The attack of each attacker by public key.
         rounds: The height at which training ends, or None if it is unknown.
         run: The directory of a run in one process, which may get results per site when it ends.
+        is_run: Whether the chain is a run in one process, and not a system of services.
         study: The chain's study, if it has one.
         sites: The sites of a study or a run.
         experiment: What processes do on purpose, such as an attack or a slowdown, by their names.
@@ -76,6 +77,7 @@ class Annotations:
     attacks: Mapping[bytes, str] = field(default_factory=dict)
     rounds: int | None = None
     run: Path | None = field(default=None, compare=False)
+    is_run: bool = False
     study: StudySummary | None = None
     sites: tuple[SiteNodes, ...] = ()
     experiment: Mapping[str, str] = field(default_factory=dict)

@@ -65,7 +65,7 @@ def find_annotations(path: Path) -> Annotations:
 
     attacks = {keys_by_index[index]: attack for index, attack in attackers.items() if index in keys_by_index}
     if not is_system:
-        return Annotations(genesis.names, attacks, rounds=find_last_height(path), run=path, sites=sites)
+        return Annotations(genesis.names, attacks, rounds=find_last_height(path), run=path, is_run=True, sites=sites)
 
     experiment = {
         genesis.names[keys_by_index[index]]: _describe_behaviour(attackers.get(index), slowdowns.get(index))

@@ -222,7 +222,7 @@ def list_warnings(result: RunResult) -> list[str]:
     """
     reasons = {decision.reason for block in result.blocks for decision in block.body.decisions if decision.is_scored}
     if not reasons or Reason.ACCEPTED in reasons:
-        annotations = Annotations(result.names, sites=result.site_nodes)
+        annotations = Annotations(result.names, is_run=True, sites=result.site_nodes)
         return [*list_sentences(result.list_notices(), annotations), *result.advice]
 
     rate_setting = (

@@ -11,9 +11,11 @@ import numpy as np
 from flobc.analysis import convergence
 from flobc.analysis.advice import Advice
 from flobc.analysis.contribution import Account, ContributionTotals, Statement
+from flobc.analysis.lost_weight import ShareHistory
 from flobc.analysis.overfitting import Losses, describe_rise
-from flobc.analysis.problem_notices import Notice, decode_symptoms, find_notices
-from flobc.analysis.site_table import WINDOW, BlockMeasurements, SiteTable, SiteTotals
+from flobc.analysis.problem_notices import BlockSymptoms, Notice, decode_symptoms, find_notices
+from flobc.analysis.recent_rounds import WINDOW
+from flobc.analysis.site_table import BlockMeasurements, SiteTable, SiteTotals
 from flobc.chain.annotations import SiteNodes
 from flobc.explorer.sqlite_index import Index, Row
 from flobc.protocol.genesis import Genesis
@@ -44,22 +46,35 @@ class IndexedSites:
                 self._generation = self._index.generation
                 self._totals = SiteTotals()
 
-            rows = self._index.select("SELECT figures FROM signs WHERE height > ? ORDER BY height", self._totals.height)
+            rows = self._index.select(
+                "SELECT found, figures FROM signs WHERE height > ? ORDER BY height", self._totals.height
+            )
             for row in rows:
-                self._totals.add(BlockMeasurements(**json.loads(row["figures"])))
+                measurements = BlockMeasurements(**json.loads(row["figures"]))
+                self._totals.add(params, measurements, decode_symptoms(row["found"]).updates)
             return self._totals.build_table(params, self._sites, self._metric)
 
 
-def read_notices(index: Index, table: SiteTable | None) -> list[Notice]:
-    """Return the notices that hold after the newest indexed block."""
-    rows = index.select("SELECT found FROM signs WHERE height > ? ORDER BY height", index.height - WINDOW)
-    return find_notices([decode_symptoms(row["found"]) for row in rows], table, is_converged=read_convergence(index))
+def read_notices(index: Index, params: ChainParams, table: SiteTable | None) -> list[Notice]:
+    """Return the notices that hold after the newest indexed block, under the newest params."""
+    blocks = _read_last_symptoms(index)
+    history = ShareHistory()
+    for symptoms in blocks:
+        history.add(params, symptoms.height, symptoms.updates)
+
+    recent = [symptoms for symptoms in blocks if symptoms.height > index.height - WINDOW]
+    is_converged = convergence.has_converged([symptoms.progress for symptoms in blocks])
+    return find_notices(recent, history.find_recent(params).values(), table, is_converged=is_converged)
 
 
 def read_convergence(index: Index) -> bool:
     """Return whether the model has converged at the newest indexed block."""
+    return convergence.has_converged([symptoms.progress for symptoms in _read_last_symptoms(index)])
+
+
+def _read_last_symptoms(index: Index) -> list[BlockSymptoms]:
     rows = index.select("SELECT found FROM signs WHERE height > ? ORDER BY height", index.height - convergence.BLOCKS)
-    return convergence.has_converged([decode_symptoms(row["found"]).progress for row in rows])
+    return [decode_symptoms(row["found"]) for row in rows]
 
 
 def find_losses(index: Index, height: int) -> Losses | None:

@@ -42,7 +42,7 @@ LOCK = "lock"
 PREFIX = "flobc-explorer-"
 MIN_ABANDONED_AGE_S = 60
 """Age below which a temporary directory is never deleted, because its explorer may not have locked it yet."""
-FORMAT = 12
+FORMAT = 13
 """Increase this with every change of the tables or of their content."""
 _CREATE_MARK_TABLE = "CREATE TABLE mark (format INTEGER, release TEXT, chain BLOB)"
 

@@ -333,10 +333,11 @@ class Explorer:
         return [*metric_charts, *other_charts, loss_chart]
 
     def _read_notices(self) -> list[Notice]:
-        notices = read_notices(self.index, self._sites.read_table(self.configuration.params))
+        params = self.configuration.params
+        notices = read_notices(self.index, params, self._sites.read_table(params))
         core = self.follower.core
         if core is not None:
-            notices += compute_attendance(self.configuration.params, core).list_notices()
+            notices += compute_attendance(params, core).list_notices()
         return notices
 
     def list_advice(self, parties: Collection[bytes]) -> list[Advice]:
@@ -345,12 +346,8 @@ class Explorer:
         return list_advice(notices, self.annotations)
 
     def find_small_shares(self) -> set[bytes]:
-        """Return the trainers whose updates are used, but keep getting far less weight than their examples would."""
-        notices = (
-            notice
-            for notice in self._read_notices()
-            if notice.kind == "small_share" or notice.cause == "misfit_and_lost_share"
-        )
+        """Return the trainers whose last updates got far less weight than their size would give."""
+        notices = (notice for notice in self._read_notices() if notice.kind == "lost_weight" and not notice.has_ended)
         return {key for notice in notices for key in notice.parties}
 
     def describe_sites(self, tests: SiteTests | None = None) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.stores import decode_model
-from flobc.analysis.site_table import SiteTable, SiteTotals, read_block_measurements
+from flobc.analysis.site_table import SiteTable, SiteTotals
 from flobc.chain.annotations import SiteNodes
 from flobc.chain.block_checks import damage_breaks
 from flobc.chain.genesis_file import load_genesis_file
@@ -37,7 +37,7 @@ from flobc.learning.user_code.importing import REQUIREMENTS
 from flobc.model_export.folder import BLOCKS, FORMAT, GENESIS, MANIFEST, PAGE, RESULTS_MANIFEST, VECTOR
 from flobc.model_export.signature import SIGNATURE
 from flobc.protocol.blocks import Block, CertifiedHeader, Header, Reconfigurations, compute_header_digest
-from flobc.protocol.certificates import require_quorum, verify_certified_headers
+from flobc.protocol.certificates import find_configuration, require_quorum, verify_certified_headers
 from flobc.protocol.encoding import decode, encode, tagged
 from flobc.protocol.genesis import Genesis, get_chain_id, place_tensors
 from flobc.protocol.identity import short_id
@@ -488,7 +488,8 @@ def _read_history(
         first_height = heights.start or block.height  # the start is 0 only before the first block
         heights = range(first_height, block.height + 1)
         blocks_by_trainer.update({decision.trainer for decision in block.body.decisions})
-        totals.add(read_block_measurements(block))
+        _, configuration = find_configuration(genesis, reconfigurations, block.height)
+        totals.add_block(configuration.params, block)
         for header in block.body.headers:
             most_updates = max(most_updates, header.updates)
 

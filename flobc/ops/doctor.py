@@ -43,7 +43,7 @@ from flobc.analysis.convergence import ChainCommands, describe_convergence
 from flobc.analysis.data_coverage import DataCoverage
 from flobc.analysis.directory_commands import find_commands
 from flobc.analysis.problem_notices import Notice, NoticeWatch, list_sentences, read_watch
-from flobc.analysis.site_table import WINDOW
+from flobc.analysis.recent_rounds import WINDOW
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
 from flobc.chain.block_checks import read_certified_state
 from flobc.chain.local_system_directory import is_system_directory, list_processes, load_plan

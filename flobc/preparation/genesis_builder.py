@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from flobc.chain.seeded_keys import SEEDED_SALT, derive_identity
+from flobc.config.process_names import name_by_number
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import NO_SIZES, NO_TRAINERS, SHARD_SIZES
 from flobc.errors import ParameterError, UsageError
@@ -167,7 +168,10 @@ def find_agreements(
         trainer_shards = (shards or build_shards(settings, task)).trainers
 
     groups = get_groups(trainer_shards)
-    differing_numbers = _find_trainers(differing_names, groups) if groups else [int(name) for name in differing_names]
+    if groups:
+        differing_numbers = _find_trainers(differing_names, groups)
+    else:
+        differing_numbers = [int(name.removeprefix("trainer-")) for name in differing_names]
     differing_keys = [keys[number] for number in differing_numbers]
 
     if settings.sizes == NO_SIZES:
@@ -190,13 +194,17 @@ def _find_trainers(names: Sequence[str], groups: Sequence[Sequence[str]]) -> lis
         ParameterError: If a name belongs to no site, or it is unclear whether a site is meant.
     """
     trainer_by_site = {str(site): index for index, sites in enumerate(groups) for site in sites}
+    shown_sites = ", ".join(sorted(trainer_by_site)[:10]) + (", ..." if len(trainer_by_site) > 10 else "")
+
+    # A trainer with several sites is named by its number, and notices propose that name.
+    numbered_trainers = {name_by_number("trainer", index): index for index in range(len(groups))}
+    trainer_by_site = numbered_trainers | trainer_by_site
     name_parts = {site: {part.strip() for part in site.split(",")} for site in trainer_by_site}
     named_sites = [site for site in trainer_by_site if name_parts[site].issubset(names)]
     sites_per_part = Counter(part for site in named_sites for part in name_parts[site])
 
     unknown_names = ",".join(name for name in names if name not in sites_per_part)
     if unknown_names:
-        shown_sites = ", ".join(sorted(trainer_by_site)[:10]) + (", ..." if len(trainer_by_site) > 10 else "")
         raise ParameterError(
             "known_to_differ",
             f"--known-to-differ names {unknown_names!r}, but the data has no such site; choose from {shown_sites}.",

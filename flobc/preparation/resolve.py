@@ -482,9 +482,10 @@ def _validate_combination(values: Given, user_values: Given, purpose: Purpose) -
 
 
 def _validate_numbers(known_to_differ: str, trainers: int) -> None:
-    """Check that --known-to-differ lists only numbers of existing trainers."""
+    """Check that --known-to-differ lists only existing trainers, each as ``3`` or ``trainer-3``."""
     for name in known_to_differ.split(","):
-        if not (name.isdecimal() and int(name) < trainers):
+        number = name.removeprefix("trainer-")
+        if not (number.isdecimal() and int(number) < trainers):
             raise ParameterError(
                 "known_to_differ",
                 f"--known-to-differ names {name!r}, but without --partition groups it takes trainers' numbers from 0 "

@@ -574,7 +574,7 @@ class ChainMetrics:
                 "flobc_trainers_absent", sum(notice.cause == cause for notice in absence_notices), cause=cause
             )
 
-        notices = self._watch.list_notices()
+        notices = [notice for notice in self._watch.list_notices() if not notice.has_ended]
         count_notices(self._meter, notices + absence_notices)
         self.notices.replace(notices, self._annotations)
         if not self._is_counting:

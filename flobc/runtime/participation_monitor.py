@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
-from flobc.analysis.site_table import WINDOW
+from flobc.analysis.recent_rounds import WINDOW
 from flobc.chain.invitations import find_join_refusal
 from flobc.errors import FlobcError
 from flobc.ports.ledger_client import TrainerNotice
@@ -258,7 +258,7 @@ REVIEW_MS = 15_000
 
 
 class ShareReview:
-    """Tells the trainers of this process if their updates are left out again and again, and why.
+    """Tells the trainers of this process if their updates keep losing weight, and why.
 
     Only whole blocks show this, and trainers fetch none. So a review asks a ledger. It runs on its own thread, because
     a slow ledger must not delay the training. The methods run on the loop.

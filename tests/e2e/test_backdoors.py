@@ -23,8 +23,8 @@ def test_two_of_ten_trainers_plant_no_backdoor_among_sites_that_differ():
     result = run(aggregator="excess_filter", attack=f"backdoor:value={WHITE}@0.2", **sites, **training)
     assert small.evaluate(result.vector, Backdoor(value=WHITE).build_probe(result.test_set)).accuracy < 0.2
     assert result.test_accuracy >= 0.8
-    named = " ".join(notice["message"] for notice in result.notices)
-    assert all(f"trainer-{number} were left out" in named for number in result.attacks)
+    named = {key for notice in result.list_notices() if notice.cause == "rule" for key in notice.parties}
+    assert named >= {result.trainer_keys[number] for number in result.attacks}
 
 
 @pytest.mark.parametrize("codec", ["sign", "sparse"])

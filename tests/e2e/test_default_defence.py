@@ -82,7 +82,7 @@ def test_a_high_learning_rate_leaves_no_honest_trainer_out() -> None:
     result = run(learning_rate=1.0, rounds=10)
     assert any(block.header.backstop for block in result.blocks)
     assert not any(block.rejected for block in result.blocks)
-    assert "left_out" not in {notice["kind"] for notice in result.notices}
+    assert "lost_weight" not in {notice["kind"] for notice in result.notices}
 
 
 @pytest.mark.slow

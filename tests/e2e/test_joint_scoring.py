@@ -328,7 +328,7 @@ def test_attackers_that_reverse_the_first_steps_do_not_hold_a_network_at_its_sta
 def test_a_trained_model_learns_the_classes_of_a_new_site_with_the_mark_that_the_run_advises() -> None:
     """JOINT-7, AGG-W10: the loss hardly falls at the other sites, and their updates vanish."""
     options = {"task": "digits:differ=classes,trained=true", "seed": 1, "encryption": False, "workers": 1}
-    (notice,) = flobc.run(**options).notices
+    (notice,) = (row for row in flobc.run(**options).notices if row["kind"] == "lost_weight")
     assert "--known-to-differ site-3" in str(notice)
     result = flobc.run(known_to_differ="site-3", **options)
     assert min(row["accuracy"] for row in result.sites) > 0.85

@@ -162,7 +162,7 @@ def claim_another_model(stage: Stage) -> Iterator[None]:
         yield
 
 
-@causes("EvidenceRecorded", "RejectionRateHigh", "TrainerLeftOut", "TrustConcentrated")
+@causes("EvidenceRecorded", "RejectionRateHigh", "TrainerLostWeight", "TrustConcentrated")
 def publish_rubbish(stage: Stage) -> Iterator[None]:
     """Most trainers' keys are used for unreadable updates, two for each identity."""
     names = [f"trainer-{index}" for index in range(1, TRAINERS)]

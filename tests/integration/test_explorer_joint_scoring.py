@@ -80,7 +80,7 @@ def test_the_overview_shows_each_trainer_s_share_of_the_blocks(result: RunResult
 
 
 def test_a_notice_is_on_the_overview_and_on_its_trainer_s_page(result: RunResult, address: str) -> None:
-    row = next(row for row in result.notices if row["kind"] == "left_out")
+    row = next(row for row in result.notices if row["kind"] == "lost_weight")
     opening, honest = row["message"].partition(",")[0], result.prepared.trainers[0].public_key.hex()
     overview = httpx.get(address).text
     assert opening not in overview

@@ -133,13 +133,13 @@ CONTRIBUTION = Row(
 NOTICES = Row(
     "Notices",
     Panel(
-        "Trainers that are left out",
+        "Trainers with a notice",
         "Normally 0. These trainers get little weight for their size, or their data stands out. Their logs say why.",
         Query(
-            chain_max(pick("flobc_notices", 'kind=~"left_out|small_share|large_claim|slowed|site_data"'), "kind"),
+            chain_max(pick("flobc_notices", 'kind=~"lost_weight|large_claim|slowed|site_data"'), "kind"),
             "{{kind}}",
         ),
-        limit=Limit("TrainerLeftOut", 1),
+        limit=Limit("TrainerLostWeight", 1),
     ),
     Panel(
         "Backstop",

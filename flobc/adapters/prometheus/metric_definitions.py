@@ -184,7 +184,7 @@ LEARNING = (
     Metric("flobc_backstops_total", "Blocks in which the backstop shortened or cancelled the step.", ("level",)),
     Metric(
         "flobc_notices",
-        "Notices about the last ten blocks: left_out, small_share, large_claim, slowed, backstop, no_progress, "
+        "Notices about the last ten blocks: lost_weight, large_claim, slowed, backstop, no_progress, "
         "site_data or absent. A trainer's service counts only those about its own trainers' updates.",
         ("kind",),
     ),

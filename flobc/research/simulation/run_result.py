@@ -321,10 +321,10 @@ class RunResult:
     def notices(self) -> list[Row]:
         """What kept happening in the last rounds: rows with ``kind``, ``cause``, ``keys`` and ``message``.
 
-        They name trainers that are left out or absent, sites whose data stands out, and a backstop without progress
+        They name trainers that lost weight or are absent, sites whose data stands out, and a backstop without progress
         (`flobc docs notices`).
         """
-        annotations = Annotations(self.names, sites=self.site_nodes)
+        annotations = Annotations(self.names, is_run=True, sites=self.site_nodes)
         return [describe_notice(notice, annotations) for notice in self.list_notices()]
 
     @property

@@ -60,9 +60,9 @@ def test_the_rule(case: str) -> None:
 
 
 def test_refused_sums_of_a_converged_model_blame_no_trainer() -> None:
-    recent = [BlockSymptoms(height, True, True, {}, {}, (), (), masked_stall="masked_steps") for height in range(5)]
-    assert [notice.cause for notice in find_notices(recent, None)] == ["masked_steps"]
-    assert find_notices(recent, None, is_converged=True) == []
+    recent = [BlockSymptoms(height, True, True, {}, stall="masked_steps") for height in range(5)]
+    assert [notice.cause for notice in find_notices(recent)] == ["masked_steps"]
+    assert find_notices(recent, is_converged=True) == []
 
 
 def test_a_release_s_doctor_names_the_release_and_an_ended_one_only_the_export() -> None:

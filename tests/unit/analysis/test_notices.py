@@ -7,17 +7,17 @@ import json
 import logging
 import queue
 from collections.abc import Callable, Sequence
-from typing import Any
+from itertools import compress
+from typing import Any, get_args
 
 import pytest
 
 from flobc import RunResult, run
 from flobc.analysis.absences import CAUSES
 from flobc.analysis.advice import list_advice
+from flobc.analysis.lost_weight import Cause
 from flobc.analysis.problem_notices import (
-    _LEFT_OUT_REASONS,
     _SITE_DATA_SENTENCES,
-    _SMALL_SHARE_REASONS,
     BlockSymptoms,
     Notice,
     NoticeWatch,
@@ -28,18 +28,19 @@ from flobc.analysis.problem_notices import (
     read_symptoms,
     read_watch,
 )
-from flobc.analysis.site_table import WINDOW
-from flobc.chain.annotations import Annotations
+from flobc.analysis.recent_rounds import WINDOW
+from flobc.chain.annotations import Annotations, SiteNodes
 from flobc.cli.main import main
 from flobc.ops.doctor import check_notices, check_run
 from flobc.ports.ledger_client import TrainerNotice
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import EMPTY_BODY, FACTOR_ONE, Backstop, Block, Reason
 from flobc.protocol.consensus.state_machine import fold_log
+from flobc.protocol.consensus.update_weights import hold_back
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import encode_loss
 from flobc.protocol.messages import Fault, Treatment
-from flobc.protocol.params import set_sizes
+from flobc.protocol.params import set_known_to_differ, set_sizes
 from flobc.protocol.roles.light_client import LightClient
 from flobc.runtime.chain_metrics import ChainMetrics
 from flobc.runtime.participation_monitor import ShareReview
@@ -122,40 +123,123 @@ def test_honest_trainers_with_iid_data_get_no_notice(honest: RunResult) -> None:
     assert honest.notices == []
 
 
+def repeat(honest: RunResult, changes: Sequence[dict[str, Any] | None], params: Any = None) -> NoticeWatch:
+    """Return the watch of a chain that repeats a block with these changes for trainer-2. None is no update of it."""
+    key = honest.trainer_keys[2]
+    watch = NoticeWatch(params or honest.state.params)
+    for height, own in enumerate(changes, 1):
+        block = change_decision(set_losses(honest.blocks[0], 0.3, 0.3), key, **(own or {}))
+        kept = [own is not None or decision.trainer != key for decision in block.body.decisions]
+        parts = {name: tuple(compress(getattr(block.body, name), kept)) for name in ("decisions", "headers", "votes")}
+        body = dataclasses.replace(block.body, **parts)
+        watch.add(dataclasses.replace(block, header=dataclasses.replace(block.header, height=height), body=body))
+    return watch
+
+
+UNUSED = {"share": 0, "weight": 0}
+DISTRUSTED = {**UNUSED, "reason": Reason.LOW_TRUST, "score": -1}
+FAULTY = {**UNUSED, "reason": Reason.FAULT, "fault": Fault.NON_FINITE}
+LIGHT = {"share": 17_000, "weight": 17_000}
+SHORTENED = {"share": 17_000, "clip": FACTOR_ONE // 10}
+
+
 @pytest.mark.parametrize(
-    ("changes", "kind", "cause"),
+    ("changes", "cause", "words"),
     [
-        ({"share": 0, "reason": Reason.LOW_SCORE}, "left_out", "harm"),
-        ({"share": 0, "reason": Reason.FAULT, "fault": Fault.NON_FINITE}, "left_out", "fault"),
-        ({"share": 0, "reason": Reason.DUPLICATE}, "left_out", "duplicate"),
-        ({"share": 0, "treatment": Treatment.LEFT_OUT}, "left_out", "rule"),
-        ({"share": 0, "treatment": Treatment.TOO_LONG}, "left_out", "too_long"),
-        ({"share": 17_000, "clip": FACTOR_ONE // 10}, "small_share", "clipped"),
-        ({"share": 17_000, "discount": FACTOR_ONE // 10}, "small_share", "stale"),
-        ({"share": 17_000, "weight": 17_000}, "small_share", "trust"),
-        ({"share": 17_000}, "small_share", "reweighted"),
+        (
+            DISTRUSTED,
+            "low_trust",
+            "got 0% of the weight that its size would give in the rounds 1 to 10",
+        ),
+        (LIGHT, "low_trust", "got 11% of the weight"),
+        ({**UNUSED, "reason": Reason.LOW_SCORE}, "low_score", "rejected them for their low scores"),
+        (FAULTY, "fault", "numbers that are not finite"),
+        ({**UNUSED, "reason": Reason.DUPLICATE}, "duplicate", "identical"),
+        ({"share": 0, "treatment": Treatment.LEFT_OUT}, "rule", "aggregation rule"),
+        ({"share": 17_000}, "rule", "aggregation rule"),
+        (SHORTENED, "shortened", "shortened to 10% of their length"),
+        ({"share": 17_000, "discount": FACTOR_ONE // 10, "staleness": 3}, "late", "3 rounds late"),
     ],
 )
-def test_a_repeated_finding_is_reported_with_its_cause(
-    honest: RunResult, changes: dict[str, Any], kind: str, cause: str
-) -> None:
-    key = honest.prepared.trainers[2].public_key
-    (notice,) = find(honest, lambda block: change_decision(set_losses(block, 0.3, 0.3), key, **changes), blocks=3)
-    assert (notice.kind, notice.cause, notice.parties) == (kind, cause, (key,))
-    assert notice.describe(Annotations(honest.names)).startswith("The updates of trainer-2 ")
-    assert find(honest, lambda block: change_decision(set_losses(block, 0.3, 0.3), key, **changes), blocks=2) == []
+def test_lost_weight_is_reported_with_its_one_cause(honest, changes, cause, words) -> None:
+    (notice,) = repeat(honest, [changes] * WINDOW).list_notices()
+    assert (notice.kind, notice.cause, notice.parties) == ("lost_weight", cause, (honest.trainer_keys[2],))
+
+    text = notice.describe(Annotations(honest.names))
+    assert text.startswith("The updates of trainer-2 ")
+    assert words in text
+    assert ("--known-to-differ trainer-2" in text) == (cause in ("low_trust", "shortened"))
 
 
 @pytest.mark.parametrize(
-    ("changes", "causes"), [({"share": 17_000}, []), ({"share": 3_400, "weight": 34_000}, ["trust"])]
+    ("changes", "causes"),
+    [
+        pytest.param([DISTRUSTED] * 2, [], id="too early to tell"),
+        pytest.param([DISTRUSTED] * 3, ["low_trust"], id="from the start"),
+        pytest.param([{}, DISTRUSTED] * 5, [], id="dips in single rounds"),
+        pytest.param([{}, None, None, None] * 3, [], id="rarely drawn"),
+        pytest.param([{}] + [DISTRUSTED, None, None] * 4, ["low_trust"], id="left out whenever it is drawn"),
+        pytest.param([None] * 3 + [LIGHT] * 5, [], id="on probation after joining"),
+        pytest.param([None] * 3 + [DISTRUSTED] * 5, ["low_trust"], id="a harmful newcomer"),
+        pytest.param([None] + [LIGHT] * 15, ["low_trust"], id="low trust after the probation"),
+        pytest.param([{}, FAULTY] + [LIGHT] * 5, ["fault"], id="on probation after a fault"),
+        pytest.param([{}, FAULTY] + [DISTRUSTED] * 5, ["low_trust"], id="harm after a fault"),
+        pytest.param([SHORTENED] * 3 + [DISTRUSTED] * 7, ["low_trust"], id="the greater of two causes"),
+        pytest.param([DISTRUSTED] * 10 + [{}] * 4, [], id="recovered"),
+    ],
 )
-def test_a_long_update_alone_is_not_reported_once_the_model_fits_every_validator(honest, changes, causes) -> None:
-    key = honest.prepared.trainers[2].public_key
+def test_the_share_is_judged_over_many_rounds(honest, changes, causes) -> None:
+    """TRUST-21"""
+    assert [notice.cause for notice in repeat(honest, changes).list_notices()] == causes
 
-    def shorten(block: Block) -> Block:
-        return change_decision(set_losses(block, 0.2, 0.2), key, clip=FACTOR_ONE // 10, **changes)
 
-    assert [notice.cause for notice in find(honest, shorten)] == causes
+def test_a_round_without_a_step_counts_with_the_weights_that_it_would_have_had(honest: RunResult) -> None:
+    """JOINT-9"""
+    block = honest.blocks[0]
+    key = block.body.decisions[0].trainer
+    last = block.body.passes[-1]
+    passes = (dataclasses.replace(last, weights=(last.weights[0] // 10, *last.weights[1:])),)
+    body = hold_back(dataclasses.replace(block.body, passes=passes), Reason.BACKSTOP)
+
+    updates = read_symptoms(honest.state.params, dataclasses.replace(block, body=body)).updates
+    assert {each: update.cause for each, update in updates.items() if update.real < update.due} == {key: "low_trust"}
+
+
+def test_the_proposal_keeps_the_trainers_that_are_named_and_fits_the_reader(honest: RunResult) -> None:
+    """TRUST-25: the option replaces the list."""
+    keys = honest.trainer_keys
+    params = set_known_to_differ(honest.state.params, [keys[0]])
+    (notice,) = repeat(honest, [SHORTENED] * WINDOW, params).list_notices()
+    sites = (SiteNodes("St. Mary", keys[2], None),)
+    assert notice.describe(Annotations(honest.names, is_run=True, sites=sites)).endswith(
+        "start a new run or study with --known-to-differ 'trainer-0,St. Mary'."
+    )
+    assert notice.describe(Annotations(honest.names, sites=sites)).endswith(
+        "`flobc ops reconfigure propose PATH --known-to-differ trainer-0,trainer-2 --out plan`."
+    )
+
+
+@pytest.mark.parametrize("reason", ["named already", "another policy"])
+def test_naming_is_not_proposed_if_it_would_not_help(honest: RunResult, reason: str) -> None:
+    params = honest.state.params
+    if reason == "named already":
+        params = set_known_to_differ(params, [honest.trainer_keys[2]])
+    else:
+        params = dataclasses.replace(params, trust=dataclasses.replace(params.trust, policy="flobc"))
+    (notice,) = repeat(honest, [SHORTENED] * WINDOW, params).list_notices()
+    assert "--known-to-differ" not in notice.describe(Annotations(honest.names))
+
+
+def test_the_proposed_name_works_in_a_run_and_in_a_plan(attacked: RunResult, tmp_path, capsys) -> None:
+    (row,) = attacked.notices
+    name = row["message"].partition("--known-to-differ ")[2].removesuffix(".")
+    named = run(rounds=1, known_to_differ=name, **OPTIONS).state.params.scoring.known_to_differ
+    assert [key.hex() for key in named] == row["keys"]
+
+    propose = ["ops", "reconfigure", "propose", str(attacked.directory), "--out", str(tmp_path / "plan"), "--json"]
+    assert main([*propose, "--known-to-differ", name]) == 0
+    assert json.loads(capsys.readouterr().out)["now_known_to_differ"] == row["keys"]
+    assert main([*propose, "--known-to-differ", "validator-0"]) == 2
 
 
 @pytest.mark.parametrize(
@@ -176,7 +260,7 @@ def test_a_long_update_alone_is_not_reported_once_the_model_fits_every_validator
 def test_trainers_that_slow_the_training_are_named(honest, first, fall, norm, rounds, named) -> None:
     keys = honest.trainer_keys
     recent = oppose(honest, [first - fall * done for done in range(ROUNDS + 1)], norm, rounds)
-    slowed = {keys.index(item.parties[0]): item for item in find_notices(recent, None) if item.kind == "slowed"}
+    slowed = {keys.index(item.parties[0]): item for item in find_notices(recent) if item.kind == "slowed"}
     assert slowed.keys() == named
     for number, notice in slowed.items():
         text = notice.describe(Annotations(honest.names))
@@ -187,13 +271,13 @@ def test_trainers_that_slow_the_training_are_named(honest, first, fall, norm, ro
 @pytest.mark.parametrize(("last", "kinds"), [(0.8, []), (0.72, ["slowed"]), (0.9, ["slowed"])])
 def test_updates_that_cancel_after_a_weak_predictor_has_converged_slow_nothing(honest, last, kinds) -> None:
     recent = oppose(honest, [1.0, 0.85, 0.8, 0.8, 0.8, last, last], 17, {5: 4})
-    assert [item.kind for item in find_notices(recent, None)] == kinds
+    assert [item.kind for item in find_notices(recent)] == kinds
 
 
 def test_a_block_without_scores_does_not_end_the_notice_of_a_stall(honest) -> None:
     empty = read_symptoms(honest.state.params, dataclasses.replace(honest.blocks[-1], body=EMPTY_BODY))
     recent = oppose(honest, [1.0] * (ROUNDS + 1), 10, {5: 4})
-    assert "slowed" in [item.kind for item in find_notices([*recent, dataclasses.replace(empty, losses=None)], None)]
+    assert "slowed" in [item.kind for item in find_notices([*recent, dataclasses.replace(empty, losses=None)])]
 
 
 def test_a_slowed_training_is_reported_to_the_operator_and_the_trainers(tmp_path) -> None:
@@ -204,18 +288,6 @@ def test_a_slowed_training_is_reported_to_the_operator_and_the_trainers(tmp_path
     assert [item.trainer for item in slowed] == keys[4:]
     messages = {row["message"] for row in result.notices if row["kind"] == "slowed"}
     assert len(messages & {item.message for item in check_run(tmp_path / "run")}) == 2
-
-
-def test_equal_weights_are_named_if_a_trainer_has_most_examples(honest: RunResult) -> None:
-    genesis, block = honest.state.genesis, honest.blocks[0]
-    weights = dataclasses.replace(genesis.params.weights, weight_by="equal")
-    equal = dataclasses.replace(genesis, params=dataclasses.replace(genesis.params, weights=weights))
-    headers = (dataclasses.replace(block.body.headers[0], num_examples=10**6), *block.body.headers[1:])
-    symptoms = read_symptoms(
-        equal.params, dataclasses.replace(block, body=dataclasses.replace(block.body, headers=headers))
-    )
-    assert symptoms.small == {headers[0].trainer: "equal"}
-    assert decode_symptoms(encode_symptoms(symptoms)) == symptoms
 
 
 def test_a_repeated_backstop_is_reported_only_without_progress_and_blames_no_trainer(honest: RunResult) -> None:
@@ -262,7 +334,7 @@ def test_a_loss_that_stays_high_is_reported_without_a_backstop(
         header = dataclasses.replace(block.header, height=height, loss=round(loss * SCORE_ONE))
         symptoms = read_symptoms(params, dataclasses.replace(block, header=header, body=body))
         recent.append(decode_symptoms(encode_symptoms(symptoms)))
-    notices = find_notices(recent, None)
+    notices = find_notices(recent)
     assert [(notice.kind, notice.parties) for notice in notices] == [("no_progress", ())] * is_reported
     for advice in list_advice(notices, Annotations()):
         assert f"from {losses[0]:.4f} to {losses[-1]:.4f}" in advice.evidence[0]
@@ -280,10 +352,9 @@ def test_a_notice_ends_with_its_cause(attacked: RunResult, honest: RunResult) ->
 
 def test_the_operator_is_told(attacked: RunResult, capsys: pytest.CaptureFixture[str]) -> None:
     (row,) = attacked.notices
-    assert (row["kind"], row["cause"]) == ("left_out", "harm")
+    assert (row["kind"], row["cause"]) == ("lost_weight", "low_trust")
     assert "trainer-5" in row["message"]
-    negative = sum(update["score"] < 0 for update in attacked.updates if update["trainer"] == 5)
-    assert row["message"].endswith(f"Its score was negative in {negative} of these rounds.")
+    assert "in a typical round, 4 of 4 validators gave it a negative score" in row["message"]
     assert attacked.directory is not None
     assert [(item.level, item.message) for item in check_run(attacked.directory)] == [("warning", row["message"])]
     assert main(["status", str(attacked.directory), "--json"]) == 0
@@ -308,7 +379,7 @@ def test_metrics_count_notices_stages_and_contributions(attacked: RunResult) -> 
     for step in fold_log(reader.begin(), reader.records()):
         (progress.on_record if step.broken is None else progress.on_refused)(step)
     worst = attacked.contribution[-1]
-    assert meter.values["flobc_notices", "left_out"] == 1
+    assert meter.values["flobc_notices", "lost_weight"] == 1
     assert meter.values["flobc_round_stage_seconds", "score"] == ROUNDS
     assert meter.values["flobc_trainer_contribution", attacked.names[bytes.fromhex(worst["key"])]] == pytest.approx(
         worst["contribution"]
@@ -340,7 +411,7 @@ def ask_ledger(result: RunResult, names: dict[bytes, str]) -> Callable[[Sequence
 
 def test_a_ledger_cannot_write_other_lines_into_a_trainers_log(caplog: pytest.LogCaptureFixture) -> None:
     loop: Any = WaitingLoop()
-    notices = [TrainerNotice(key, "left_out", "harm", "one\ntwo") for key in (b"own", b"other")]
+    notices = [TrainerNotice(key, "lost_weight", "low_trust", "one\ntwo") for key in (b"own", b"other")]
     ShareReview({b"own": "trainer-0"}, lambda _: notices, loop, NotingMeter()).on_block(5)
     loop.posted.get(timeout=PATIENCE_S)()
     assert caplog.messages == ["A ledger reports about trainer-0: onetwo"]
@@ -361,23 +432,21 @@ def test_a_trainer_is_told_once_and_only_about_itself(
         assert loop.posted.empty()
         loop.timers.pop()()
         loop.posted.get(timeout=PATIENCE_S)()
-    assert caplog.text.count("about this trainer: The updates of trainer-5 were left out") == count
-    assert meter.values["flobc_notices", "left_out"] == count
+    assert caplog.text.count("about this trainer: The updates of trainer-5 got ") == count
+    assert meter.values["flobc_notices", "lost_weight"] == count
 
 
-@pytest.mark.parametrize(
-    "cause", [*_LEFT_OUT_REASONS, *_SMALL_SHARE_REASONS, *CAUSES, *_SITE_DATA_SENTENCES, "claim", "opposed"]
-)
+@pytest.mark.parametrize("cause", [*get_args(Cause), *CAUSES, *_SITE_DATA_SENTENCES, "claim", "opposed"])
 def test_all_notices_of_a_cause_get_one_sentence_of_advice(cause: str) -> None:
     names = {bytes([number]) * 32: name for number, name in enumerate(("east", "north", "west"))}
-    (advice,) = list_advice([Notice("left_out", cause, (key,), "{}") for key in names], Annotations(names))
+    (advice,) = list_advice([Notice("lost_weight", cause, (key,), "{}") for key in names], Annotations(names))
     assert "east, north and west" in advice.sentence
     assert (advice.sentence.count("."), len(advice.evidence)) == (1, 3)
 
 
 def test_advice_names_five_parties_and_counts_the_others() -> None:
     names = {name.encode() * 32: name for name in "gfedcba"}
-    (advice,) = list_advice([Notice("left_out", "harm", (key,), "{}") for key in names], Annotations(names))
+    (advice,) = list_advice([Notice("lost_weight", "low_trust", (key,), "{}") for key in names], Annotations(names))
     assert "a, b, c, d, e and 2 more" in advice.sentence
 
 
@@ -410,7 +479,7 @@ def test_a_claim_far_above_what_counts_gets_one_notice(honest, claim, weight_by,
 def test_a_large_claim_is_reported_beside_another_notice_of_its_trainer(tmp_path, caplog) -> None:
     result = run(directory=tmp_path / "run", rounds=ROUNDS, attack="label_flip:claim=3@0.17", **WIDE_BOUND)
     messages = [row["message"] for row in result.notices]
-    assert [row["kind"] for row in result.notices] == ["left_out", "large_claim"]
+    assert [row["kind"] for row in result.notices] == ["lost_weight", "large_claim"]
     assert messages[1].startswith("The size that trainer-5 claims, ")
     assert [item.message for item in check_run(tmp_path / "run")] == messages
     symptoms = read_symptoms(result.state.params, result.blocks[-1])
@@ -421,4 +490,4 @@ def test_a_large_claim_is_reported_beside_another_notice_of_its_trainer(tmp_path
     ShareReview(result.names, ask_ledger(result, result.names), loop, meter).on_block(ROUNDS)
     loop.posted.get(timeout=PATIENCE_S)()
     assert sorted(line.partition(": ")[2] for line in caplog.messages) == sorted(messages)
-    assert meter.values["flobc_notices", "large_claim"] == meter.values["flobc_notices", "left_out"] == 1
+    assert meter.values["flobc_notices", "large_claim"] == meter.values["flobc_notices", "lost_weight"] == 1

@@ -6,8 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from flobc.analysis.recent_rounds import RecentRounds
-from flobc.analysis.site_table import WINDOW
+from flobc.analysis.recent_rounds import WINDOW, RecentRounds
 from flobc.protocol.blocks import Block, CountedVotes
 from tests.support.dialogue import Chain
 

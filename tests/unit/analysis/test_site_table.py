@@ -6,7 +6,8 @@ import numpy as np
 import pytest
 
 from flobc import TorchTask, TrainSettings, run
-from flobc.analysis.problem_notices import BlockSymptoms, find_notices, list_site_warnings
+from flobc.analysis.lost_weight import UpdateShare
+from flobc.analysis.problem_notices import list_site_notices, list_site_warnings
 from flobc.analysis.site_table import BlockMeasurements, SiteTotals, list_cells
 from flobc.chain.annotations import SiteNodes
 from flobc.learning.task_api.task import DataSource
@@ -39,7 +40,12 @@ def build_measurements(share=1 / 3, loss=0.2, others=0.2, norm=10, claim=100):
 def build_table(blocks, params=PARAMS, first=1):
     totals = SiteTotals()
     for height, measurements in enumerate(blocks, first):
-        totals.add(replace(measurements, height=height))
+        total_size = sum(measurements.claims.values())
+        updates = {
+            bytes.fromhex(key): UpdateShare(measurements.claims[key] / total_size, share, "low_trust", (2, 3))
+            for key, share in measurements.shares.items()
+        }
+        totals.add(params, replace(measurements, height=height), updates)
     return totals.build_table(params, SITES, "accuracy")
 
 
@@ -68,9 +74,9 @@ def test_the_metrics_of_an_older_model_are_not_shown():
         ({"loss": 1.1}, None),
         ({"loss": 0.1, "others": 0.001}, None),
         ({"loss": 2.6, "others": 2.1}, None),
-        ({"loss": 0.7, "share": 0.15}, "misfit_and_lost_share"),
-        ({"loss": 0.5, "share": 0.15}, None),
-        ({"share": 0.1}, "small_share"),
+        ({"loss": 1.3, "share": 0}, "misfit"),
+        ({"share": 0}, "lost_weight"),
+        ({"share": 0.2}, None),
         ({"norm": 50}, "long_first_update"),
         ({"norm": 30}, None),
         ({"norm": 50, "claim": 600, "share": 0.75}, None),
@@ -96,7 +102,8 @@ def test_tiny_sites_with_lucky_losses_make_no_site_stand_out(size, finding):
     measurements = build_measurements(loss=1.5)
     totals = SiteTotals()
     for height in (1, 2, 3):
-        totals.add(replace(measurements, height=height, losses={**measurements.losses, south.validator.hex(): 1.2}))
+        losses = {**measurements.losses, south.validator.hex(): 1.2}
+        totals.add(PARAMS, replace(measurements, height=height, losses=losses), {})
     assert totals.build_table(set_sizes(PARAMS, {south.trainer: size}), [*SITES, south], "").rows[3].finding == finding
 
 
@@ -106,29 +113,25 @@ def test_a_loss_from_few_examples_must_be_further_above_the_others(size, loss, f
     assert build_table([measurements] * 3).rows[2].finding == finding
 
 
-def test_a_site_is_told_of_the_mark_and_the_mark_ends_the_warning():
-    blocks = [build_measurements(loss=3, share=0.05)] * 3
+def test_naming_a_site_ends_the_warning_about_its_data():
+    blocks = [build_measurements(loss=3)] * 3
     (warning,) = list_site_warnings(build_table(blocks))
-    assert warning.endswith("codes, units and labels. If its data is right, train again with --known-to-differ west.")
+    assert warning.startswith("The model does not fit the data of west")
     marked = build_table(blocks, set_known_to_differ(PARAMS, [WEST]))
     assert marked.rows[2].remark.startswith("known to differ; the model does not fit this site's data")
     assert list_site_warnings(marked) == []
 
 
-@pytest.mark.parametrize(
-    ("values", "left_out", "kinds"),
-    [
-        ({}, False, []),
-        ({}, True, ["left_out"]),
-        ({"share": 0.1}, False, ["small_share"]),
-        ({"loss": 3}, True, ["site_data"]),
-    ],
-)
-def test_a_late_small_share_is_no_notice_if_the_model_fits_the_site(values, left_out, kinds):
-    causes = ({WEST: "harm"}, {}) if left_out else ({}, {WEST: "trust"})
-    recent = [BlockSymptoms(height, True, False, *causes, (), ()) for height in (1, 2, 3)]
-    assert [notice.kind for notice in find_notices(recent, build_table([build_measurements(**values)] * 3))] == kinds
-    assert len(find_notices(recent, None)) == 1
+def test_the_table_remembers_weight_that_a_site_lost_before_a_calm_end():
+    calm, lost = build_measurements(), build_measurements(share=0)
+    table = build_table([calm] * 5 + [lost] * 25 + [calm] * 10)
+    (warning,) = list_site_warnings(table)
+    assert warning.startswith(
+        "The updates of west got 37% of the weight that its size would give in the rounds 1 to 40"
+    )
+    assert warning.endswith("start a new run or study with --known-to-differ west.")
+    assert [notice.has_ended for notice in list_site_notices(table)] == [True]
+    assert list_site_warnings(build_table([calm] * 25 + [lost] * 5 + [calm] * 10)) == []
 
 
 @pytest.mark.slow
@@ -141,7 +144,7 @@ def test_among_sites_with_their_own_mixes_only_shuffled_labels_are_named(mistake
     )
     result = run(task=task, trainers=4, partition="groups", validator_partition="groups", rounds=20, seed=7, workers=1)
     names = {row["trainer"]: row["site"] for row in result.sites}
-    assert [[names[key] for key in notice["keys"]] for notice in result.notices] == [[name] for name in named]
+    assert {names[key] for notice in result.notices for key in notice["keys"]} == set(named)
     for row in result.sites:
         own = task.evaluate(result.vector, splits.validation[np.flatnonzero(splits.validation_groups == row["site"])])
         assert (row["validation_loss"], row["validation_metric"]) == pytest.approx((own.loss, own.accuracy), abs=1e-5)

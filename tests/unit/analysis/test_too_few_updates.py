@@ -32,8 +32,10 @@ def test_a_rejected_update_does_not_count(tmp_path, scoring, attack, minimum, us
     blocks = [reader.block(height) for height in (1, 2, 3)]
     assert sum(item.share > 0 for item in blocks[0].body.decisions) == used
     assert (blocks[-1].header.model == reader.genesis.initial_model) == (not used)
-    causes = {notice.cause for notice in NoticeWatch(reader.genesis.params, blocks).list_notices()}
-    assert ("too_few" in causes) == (not used)
+    notices = NoticeWatch(reader.genesis.params, blocks).list_notices()
+    assert [notice.parties for notice in notices if notice.cause == "too_few"] == [()] * (not used)
+    held_back = {item.trainer for item in blocks[-1].body.decisions if item.is_held_back}
+    assert not any(held_back.intersection(notice.parties) for notice in notices)
     assert len(verify_chain(reader, full=True).recomputed) == 3
 
     sites = [SiteNodes(key.hex(), key, None) for key in reader.genesis.trainers]

@@ -285,7 +285,7 @@ def test_a_running_study_shows_its_table_and_the_claims_that_are_far_from_a_size
         for site in sites.values():
             site.submit(Approve(digest))
         sites.settle()
-        sites["south"].report(height=4, site_table=SiteTable(1, 4, rows, "accuracy", can_mark=True))
+        sites["south"].report(height=4, site_table=SiteTable(1, 4, rows, "accuracy"))
         sites.step()
         shown = flobc("study show relapse --dir south")
     assert re.findall(r"(\w+) reports \d+ training", shown) == ["east", "west"]

@@ -9,14 +9,14 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the updates are rejected."
           description: "More than half of what trainers sent in ten minutes was worse than nothing, or faulty."
           runbook: flobc docs RejectionRateHigh
-      - alert: TrainerLeftOut
-        expr: max by (namespace, release) (flobc_notices{kind="left_out"}) > 0
+      - alert: TrainerLostWeight
+        expr: max by (namespace, release) (flobc_notices{kind="lost_weight"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Trainers that are left out round after round: {{ $value }}."
-          description: "Their data does not reach the model. Their logs and flobc doctor name the likely cause."
-          runbook: flobc docs TrainerLeftOut
+          summary: "Trainers that get less than a third of their weight: {{ $value }}."
+          description: "Their data hardly reaches the model. Their logs and flobc doctor name the cause."
+          runbook: flobc docs TrainerLostWeight
       - alert: TrustConcentrated
         expr: >-
           max by (namespace, release) (flobc_trust_top_share_ratio{top="1"}) > 0.5

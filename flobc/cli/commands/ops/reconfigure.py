@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -41,6 +42,7 @@ from flobc.learning.user_code.plugins import require_rules
 from flobc.preparation.genesis_builder import warn_of_single_step
 from flobc.preparation.resolve import change_params, change_training
 from flobc.protocol.configuration import Plan
+from flobc.protocol.consensus.node_names import get_names
 from flobc.protocol.consensus.reconfiguration import validate_plan
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.encoding import compute_digest
@@ -60,6 +62,7 @@ def _parse_added_node(given: str) -> AddedNode:
 
 
 _ADDED_NODE = ValueType("NAME=KEY", "a name, an equals sign and a key of 64 hex digits", _parse_added_node)
+_TRAINER = replace(digest("KEY"), expected="the name of one of the chain's trainers, or a key of 64 hex digits")
 
 
 @click.group(cls=Group)
@@ -89,7 +92,7 @@ def reconfigure() -> None:
 @option("--remove-trainer", digest("KEY"), "a trainer to remove; repeatable", multiple=True)
 @option("--trainer", digest("KEY"), "a trainer whose size --sizes gives; repeatable", multiple=True)
 @option("--sizes", PARAMETERS["sizes"].kind, "numbers of examples to agree on, one for each --trainer; 0: only claimed")
-@option("--known-to-differ", names("trainers' keys"), "KEY,KEY or none: all trainers whose low scores cost no trust")
+@option("--known-to-differ", names("trainers' names or keys"), "NAME,NAME or none: all whose low scores cost no trust")
 @task_option
 @parameter_options(CHAIN_PARAMETERS)
 def propose(
@@ -113,10 +116,10 @@ def propose(
     if bool(trainer) != (sizes is not None):
         raise UsageError("--trainer and --sizes need each other; give both, with one number for each key.")
     sizes_by_trainer = match_sizes(trainer, sizes)
-    differing_trainers = None if known_to_differ is None else _read_keys("--known-to-differ", known_to_differ)
 
     with closing(location.open()) as reader:
         state = read_newest_state(reader)
+    differing_trainers = None if known_to_differ is None else _find_trainers(state, known_to_differ)
 
     # Some options change how trainers train, and the others change the chain's params.
     training_values = {name: value for name, value in given.items() if PARAMETERS[name].is_steerable}
@@ -144,8 +147,14 @@ def propose(
     print_plan(console, state, plan, {"file": str(out)}, hint)
 
 
-def _read_keys(name: str, given: str) -> list[bytes]:
-    return [] if given == NO_TRAINERS else [digest("KEY").read(name, key) for key in given.split(",")]
+def _find_trainers(state: ChainState, given: str) -> list[bytes]:
+    """Return the keys of the trainers that ``--known-to-differ`` lists by name or by key."""
+    if given == NO_TRAINERS:
+        return []
+
+    node_names = get_names(state.genesis, state.core)
+    keys = {name: key for key, name in node_names.items() if key in state.core.trainers}
+    return [keys.get(item) or _TRAINER.read("--known-to-differ", item) for item in given.split(",")]
 
 
 def choose_training(

@@ -130,7 +130,7 @@ def _build_outcome(result: RunResult, stop_reason: str, started_s: float) -> Out
     attackers_share = sum(decision.share for decision in decisions if decision.trainer in attackers)
 
     notices = NoticeWatch(result.prepared.genesis.params, blocks, result.site_nodes).list_notices()
-    annotations = Annotations(result.names, sites=result.site_nodes)
+    annotations = Annotations(result.names, is_run=True, sites=result.site_nodes)
     keys_in_notices = {key for notice in notices for key in notice.parties}
 
     tests = result.tests

@@ -41,26 +41,26 @@ tests:
       - eval_time: 20m
         alertname: RejectionRateHigh
         exp_alerts: []
-  - name: "TrainerLeftOut: two trainers for long; a small share or a site's data is no alert"
+  - name: "TrainerLostWeight: two trainers for long; a large claim or a site's data is no alert"
     interval: 1m
     input_series:
-      - series: 'flobc_notices{namespace="n", release="r", job="validator", instance="v", kind="left_out"}'
+      - series: 'flobc_notices{namespace="n", release="r", job="validator", instance="v", kind="lost_weight"}'
         values: '2x20 0x40'
-      - series: 'flobc_notices{namespace="n", release="r", job="validator", instance="v", kind="small_share"}'
+      - series: 'flobc_notices{namespace="n", release="r", job="validator", instance="v", kind="large_claim"}'
         values: '1x60'
       - series: 'flobc_notices{namespace="n", release="r", job="validator", instance="v", kind="site_data"}'
         values: '1x60'
     alert_rule_test:
       - eval_time: 15m
-        alertname: TrainerLeftOut
+        alertname: TrainerLostWeight
         exp_alerts:
           - exp_labels: {severity: "warning", namespace: "n", release: "r"}
             exp_annotations:
-              summary: "Trainers that are left out round after round: 2."
-              description: "Their data does not reach the model. Their logs and flobc doctor name the likely cause."
-              runbook: flobc docs TrainerLeftOut
+              summary: "Trainers that get less than a third of their weight: 2."
+              description: "Their data hardly reaches the model. Their logs and flobc doctor name the cause."
+              runbook: flobc docs TrainerLostWeight
       - eval_time: 40m
-        alertname: TrainerLeftOut
+        alertname: TrainerLostWeight
         exp_alerts: []
   - name: "TrustConcentrated: one of ten holds most"
     interval: 1m
