@@ -59,7 +59,7 @@ from flobc.ports.ledger_client import LedgerPeer, build_light_client
 from flobc.ports.stores import Usage
 from flobc.ports.tls_diagnosis import ask_for_expiry, connect_directly
 from flobc.ports.topics import get_topic_names
-from flobc.protocol.blocks import Backstop, Block, Reason, compute_header_digest
+from flobc.protocol.blocks import Backstop, Block, compute_header_digest
 from flobc.protocol.certificates import get_configured_at
 from flobc.protocol.consensus.node_names import get_names
 from flobc.protocol.consensus.reconfiguration import list_unconfirmed
@@ -723,7 +723,7 @@ def build_convergence_result(
 
 
 def compare_members(state: ChainState, ledger: LedgerPeer) -> Iterator[CheckResult]:
-    """Yield how many trainers recently had an update accepted, and how many validators voted."""
+    """Yield how many trainers recently had an update in a block, and how many validators voted."""
     heights = range(max(1, state.height - VOTE_BLOCKS + 1), state.height + 1)
     blocks = [block for block in map(ledger.get_block, heights) if block is not None]
     yield from _check_trainers(state, blocks)
@@ -731,29 +731,23 @@ def compare_members(state: ChainState, ledger: LedgerPeer) -> Iterator[CheckResu
 
 
 def _check_trainers(state: ChainState, blocks: Sequence[Block]) -> Iterator[CheckResult]:
-    """Yield how many trainers recently had an update accepted, and how many of these blocks took no step."""
+    """Yield how many trainers recently had an update in a block, and how many of these blocks took no step.
+
+    A trainer whose updates are rejected takes part too. The notice for lost weight reports it, with the cause.
+    """
     span = compute_quiet_span(state.params.sync)
     window_start = state.height - span
     recent_blocks = [block for block in blocks if block.height > window_start]
     cancelled_blocks = [block for block in recent_blocks if block.header.backstop is Backstop.NO_STEP]
 
-    # An update counts as accepted also if the backstop then cancelled the step. That is not its trainer's fault.
-    held_back_trainers = {
-        decision.trainer
-        for block in cancelled_blocks
-        for decision in block.body.decisions
-        if decision.reason is Reason.BACKSTOP
-    }
     num_active = 0
     inactive_names = []
     for key, entry in state.core.trainers.items():
-        if key in held_back_trainers or (
-            entry.last_accepted_height is not None and entry.last_accepted_height > window_start
-        ):
+        if entry.last_decided_height is not None and entry.last_decided_height > window_start:
             num_active += 1
         elif entry.admitted_height <= window_start:  # a trainer that was admitted recently is not missed yet
             inactive_names.append(state.get_name(key))
-    what = f"had an update accepted in the last {span} blocks"
+    what = f"had an update in the last {span} blocks"
     yield _describe_activity("trainers", num_active, len(state.core.trainers), what, inactive_names)
 
     if cancelled_blocks:

@@ -13,7 +13,6 @@ from flobc.errors import FlobcError
 from flobc.ports.ledger_client import TrainerNotice
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.telemetry import Meter
-from flobc.protocol.blocks import Backstop
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import Join
 from flobc.protocol.names import get_asked_name
@@ -29,7 +28,7 @@ logger = logging.getLogger(__name__)
 
 
 def compute_quiet_span(params: SyncParams) -> int:
-    """Return the number of blocks after which a trainer counts as quiet, if none of them accepted its updates."""
+    """Return the number of blocks after which a trainer counts as quiet, if none of them has an update of it."""
     if params.participation_ppm == PPM:
         return 2 * params.liveness_rounds
     return max(2 * params.liveness_rounds, _QUIET_DRAWS) * PPM // params.participation_ppm
@@ -67,10 +66,8 @@ class ParticipationMonitor:
         self._sending_since: int | None = None
         self._published_base = -1
         self._punctual_base = -1  # of the last update that was published before its round ended
-        self._cancelled_height = -1  # of the last block whose step the backstop cancelled
 
         self._has_diverged = False
-        self._has_warned_of_refusal = False
         self._is_spent = False
 
     def on_fetch(self, has_arrived: bool) -> None:
@@ -135,11 +132,9 @@ class ParticipationMonitor:
         return refusal is None
 
     def on_block(self, state: ChainState) -> None:
-        """Check whether an update of this trainer was accepted recently. If not, report why."""
+        """Check whether a recent block has an update of this trainer. If not, report why."""
         self._height = state.height
         self._take_name(state.core.names.get(self._key, self._name))
-        if state.head.header.backstop is Backstop.NO_STEP:
-            self._cancelled_height = state.height
         if self._first_height is None:
             self._first_height = state.height
 
@@ -149,11 +144,11 @@ class ParticipationMonitor:
         if entry is None or self._is_spent:
             return
 
-        # The trainer takes part if one of the last ``span`` blocks has accepted an update of it.
+        # The trainer takes part if one of the last ``span`` blocks has an update of it. If the update got no
+        # weight, ``ShareReview`` says why.
         span = compute_quiet_span(state.params.sync)
         span_start = state.height - span
-        if entry.last_accepted_height is not None and entry.last_accepted_height > span_start:
-            self._has_warned_of_refusal = False
+        if entry.last_decided_height is not None and entry.last_decided_height > span_start:
             if not self._has_diverged:
                 self._health_issues.clear(self._name)
             return
@@ -163,10 +158,9 @@ class ParticipationMonitor:
         if self._has_diverged or is_new:
             return
 
-        # Either its updates were not accepted, or it was never drawn for a round, or it published nothing.
+        # Either its updates did not arrive, or it was never drawn for a round, or it published nothing.
         if self._published_base >= span_start:
-            is_decided = (entry.last_decided_height or 0) > span_start
-            self._explain_refusal(span, is_decided=is_decided, is_cancelled=self._cancelled_height > span_start)
+            self._report(self._explain_missing_updates(span))
         elif state.params.sync.selection not in SELECTIONS and not entry.missed:
             self._report(f"the chain's --selection has not drawn it for {span} rounds.")
         else:
@@ -195,36 +189,15 @@ class ParticipationMonitor:
         self._health_issues.clear(requested_name)
         self._name = assigned_name
 
-    def _explain_refusal(self, span: int, *, is_decided: bool, is_cancelled: bool) -> None:
-        """Report why none of the trainer's published updates was accepted in the last ``span`` blocks.
-
-        Args:
-            span: The number of blocks.
-            is_decided: Whether one of these blocks decided about an update of the trainer. If none did, the updates
-                do not reach the validators in time, which is a health issue. Rejected updates only cause a warning.
-            is_cancelled: Whether the backstop cancelled the step of one of these blocks.
-        """
-        if not is_decided:
-            cause = "they arrive after their rounds have closed; give it a faster machine or link."
-            if self._punctual_base >= self._height - span:
-                cause = (
-                    "Kafka may withhold them from the validators, because they were sent before their rounds ended; "
-                    "check that all nodes use the same Kafka, and ask its operator."
-                )
-            self._report(
-                f"Kafka acknowledges its updates, but none of the last {span} blocks accepted or rejected one: {cause}"
+    def _explain_missing_updates(self, span: int) -> str:
+        """Return why none of the trainer's published updates is in the last ``span`` blocks."""
+        cause = "they arrive after their rounds have closed; give it a faster machine or link."
+        if self._punctual_base >= self._height - span:
+            cause = (
+                "Kafka may withhold them from the validators, because they were sent before their rounds ended; "
+                "check that all nodes use the same Kafka, and ask its operator."
             )
-            return
-
-        self._health_issues.clear(self._name)
-        if is_cancelled:  # the backstop holds back all trainers' updates, as it does on a converged chain
-            return
-
-        if not self._has_warned_of_refusal:  # the trainer takes part, but its data may differ from the validators'
-            self._has_warned_of_refusal = True
-            logger.warning(
-                "no update of %s was accepted in %d rounds; see its scores: flobc chain blocks", self._name, span
-            )
+        return f"Kafka acknowledges its updates, but none of the last {span} blocks accepted or rejected one: {cause}"
 
     def _explain_silence(self, span: int) -> str:
         """Return why the trainer published nothing in ``span`` rounds.

@@ -88,16 +88,19 @@ def test_a_site_with_flipped_labels_stands_out_wherever_the_run_is_shown(flobc, 
     assert "the model does not fit" in tables["sites"][2]["Remarks"]
     assert "federated learning with FLoBC, in 6 rounds" in Path("run/results.html").read_text()
 
-    (notice,) = summary["notices"]
+    notices = summary["notices"]
+    messages = [notice["message"] for notice in notices]
+    assert [notice["cause"] for notice in notices] == ["low_trust", "misfit"]
+    assert messages[0].endswith("start a new run or study with --known-to-differ west.csv.")
     assert "warning: The model does not fit the data of west.csv" in shown
-    assert flobc("status run")[0]["notices"] == [notice]
+    assert flobc("status run")[0]["notices"] == notices
     table = flobc("verify run")[0]["site_table"]
     assert flobc("status run")[0]["site_table"] == table
-    assert table["warnings"] == [notice["message"]]
+    assert table["warnings"] == messages
     assert table["rows"] == [{name: row[name] for name in table["rows"][0]} for row in summary["sites"]]
 
     flobc("model export run --out model")
-    assert notice["message"] in Path("model/README.md").read_text()
+    assert all(message in Path("model/README.md").read_text() for message in messages)
     assert "With 3 sites that validate" in Path("model/README.md").read_text()
 
     assert main(["verify", "run"]) == 0

@@ -108,31 +108,21 @@ def test_a_spent_privacy_budget_stays_reported(chain: Chain, tmp_path: Path, cap
         ("nothing", "rounds close before"),
         ("in time", "Kafka may withhold them"),
         ("too late", "after their rounds have closed"),
-        ("and rejected", "no update of trainer-2"),
     ],
 )
 def test_a_trainer_of_which_nothing_is_accepted_says_what_it_knows(
     chain: Chain, caplog: pytest.LogCaptureFixture, published: str, cause: str
 ) -> None:
-    state = chain.state
-    if published == "and rejected":
-        rejected = copy.copy(chain)
-        rejected.votes(rejected.update(ABSENT), *[-900_000] * state.quorum)
-        rejected.play_round(*range(ABSENT))
-        state = rejected.state
-
     participation, health_issues, scheduler = watch(chain, ABSENT)
     participation._height = chain.state.height
     if published != "nothing":
         participation.on_published(chain.state.height - (published == "too late"))
     for _ in range(2):
-        participation.on_block(state)
+        participation.on_block(chain.state)
         scheduler.advance(1)
 
     assert caplog.text.count(cause) == 1
-    assert health_issues.is_reported(f"trainer-{ABSENT}") is not published.startswith("and"), (
-        "one that is refused takes part"
-    )
+    assert health_issues.is_reported(f"trainer-{ABSENT}")
 
     present, health_issues, _ = watch(chain, 0)
     present.on_block(chain.state)
@@ -180,7 +170,6 @@ def test_a_trainer_names_the_service_that_keeps_its_updates_back(
     messages = "\n".join(message for message in caplog.messages if f"trainer-{ABSENT}" in message)
     assert cause in messages
     assert "rounds close before" not in messages
-    assert "see its scores" not in messages
 
 
 @pytest.mark.slow
@@ -235,6 +224,19 @@ def test_the_doctor_finds_missing_members_in_the_chain(chain: Chain) -> None:
     assert validators.message == "3 of 4 voted in the last 20 blocks; see the logs of validator-3."
 
 
+def test_a_trainer_whose_update_is_rejected_takes_part(chain: Chain) -> None:
+    """Only the notice for lost weight reports it, so a short run of rejections accuses no trainer."""
+    rejected = copy.copy(chain)
+    rejected.blocks = list(chain.blocks)
+    rejected.votes(rejected.update(ABSENT), *[-900_000] * chain.state.quorum)
+    rejected.play_round(*range(ABSENT))
+
+    participation, health_issues, _ = watch(chain, ABSENT)
+    participation.on_block(rejected.state)
+    assert not health_issues.is_reported(f"trainer-{ABSENT}")
+    assert [result.level for result in ask_doctor(rejected) if result.check == "active trainers"] == ["ok"]
+
+
 def test_steps_that_the_backstop_cancels_are_not_blamed_on_trainers(caplog: pytest.LogCaptureFixture) -> None:
     """JOINT-9."""
     chain = Chain(params=build_joint_params())
@@ -251,7 +253,7 @@ def test_steps_that_the_backstop_cancels_are_not_blamed_on_trainers(caplog: pyte
     trainers, steps, _ = ask_doctor(chain)
     assert (trainers.level, steps.level) == ("ok", "ok")
     assert steps.message.startswith(f"{span} of the last {span} blocks took no step: the backstop cancelled it")
-    assert "was accepted" not in caplog.text
+    assert "trainer-0" not in caplog.text
 
 
 def test_the_doctor_does_not_count_a_trainer_of_a_young_chain_that_sent_nothing() -> None:
@@ -260,7 +262,7 @@ def test_the_doctor_does_not_count_a_trainer_of_a_young_chain_that_sent_nothing(
     chain.play_round(*range(ABSENT))
     trainers, _ = ask_doctor(chain)
     assert trainers.level == "ok"
-    assert trainers.message.startswith(f"{ABSENT} of {len(chain.trainers)} had an update accepted")
+    assert trainers.message.startswith(f"{ABSENT} of {len(chain.trainers)} had an update in")
 
 
 def test_a_missing_value_is_located_in_the_whole_data() -> None:
