@@ -21,7 +21,17 @@ from flobc.cli.run_options import (
 from flobc.cli.shared_options import NAME, SENTENCE
 from flobc.cli.site_location import SiteLocation, ask_site, find_study, read_running, site_options
 from flobc.config.parameters import PARAMETERS, Given
-from flobc.config.value_types import NO_SIZES, NO_TRAINERS, duration, names, text, whole
+from flobc.config.value_types import (
+    FROM_DATA,
+    NO_COMMON_EXAMPLES,
+    NO_SIZES,
+    NO_TRAINERS,
+    duration,
+    expand_path,
+    names,
+    text,
+    whole,
+)
 from flobc.errors import UsageError
 from flobc.model_export.folder import is_study_folder
 from flobc.ports.sites import SiteClient
@@ -31,11 +41,12 @@ from flobc.studies.site.audit_log import describe_proposal
 from flobc.studies.site.directory import MODEL
 from flobc.studies.site.earlier_model import Origin, load_origin
 from flobc.studies.site.overview import Overview, StudyView
-from flobc.studies.site.proposal_disclosure import Sample, find_sample
+from flobc.studies.site.proposal_disclosure import Sample, find_sample, require_other_data
 from flobc.studies.site.proposing import Terms, build_proposal, build_series, preview_figures
 from flobc.studies.site.public_files import copy_results, read_study
 from flobc.studies.site.review import (
     compute_review_digest,
+    describe_tolerance,
     describe_views,
     list_sources,
     show_design,
@@ -59,9 +70,8 @@ _REFUSED = {
     "--task": "the task follows the study's name; write flobc study propose NAME TASK",
     "--attack": "services contain no attacks; leave it out, or use flobc run",
 }
-_PARAMETERS = [
-    item for item in SERVICE_PARAMETERS if item.flag not in _REFUSED and item.name not in ("sizes", "known_to_differ")
-]
+_AMONG_TERMS = ("sizes", "known_to_differ", "common_examples")
+_PARAMETERS = [item for item in SERVICE_PARAMETERS if item.flag not in _REFUSED and item.name not in _AMONG_TERMS]
 _COMMON = (
     "--dir",
     "--release",
@@ -87,6 +97,7 @@ def _read_terms(
     sites: str | None,
     sizes: str | None,
     known_to_differ: str | None,
+    common_examples: str | None,
     hold_out: str | None,
     answer_within: int,
     **terms: Any,
@@ -95,6 +106,8 @@ def _read_terms(
     with explaining("The study cannot be proposed"):
         validate_names(name)
         validate_text("its purpose", terms["purpose"])
+    if common_examples is not None and common_examples not in (FROM_DATA, NO_COMMON_EXAMPLES):
+        common_examples = str(expand_path(common_examples).absolute())  # a task's code runs in its own folder
 
     return Terms(
         name=name,
@@ -103,6 +116,7 @@ def _read_terms(
         known_to_differ=() if known_to_differ in (None, NO_TRAINERS) else tuple(str(known_to_differ).split(",")),
         held_out=tuple(sorted(set(hold_out.split(",")))) if hold_out else (),
         sizes=_read_sizes(sizes),
+        common_examples=common_examples,
         **terms,
     )
 
@@ -130,6 +144,7 @@ _terms_options = bundle(
         "min_validators",
         "sizes",
         "known_to_differ",
+        "common_examples",
         "compare_alone",
         "keep_updates",
         "answer_within",
@@ -163,6 +178,13 @@ _terms_options = bundle(
         "--known-to-differ",
         names("sites' names"),
         "sites whose low scores cost no trust, because their data is known to differ; this needs every steward",
+        section=_TERMS,
+    ),
+    option(
+        "--common-examples",
+        PARAMETERS["common_examples"].kind,
+        "publish 5 examples of each class, with which all validators score: from a public file or folder; from-data: "
+        "from --data (default for a TASK with --data); or none; this needs every steward",
         section=_TERMS,
     ),
     flag("--compare-alone", "let each site also train alone (default: only for a small model)", section=_TERMS),
@@ -229,6 +251,8 @@ def propose(
         overview = read_running(client)
         sample = find_sample(location.root, overview.datasets, terms.dataset, own_data.data, own_data.schema)
         sample = dataclasses.replace(sample, is_schema_public=schema_is_public)
+        if terms.common_examples and terms.common_examples not in (FROM_DATA, NO_COMMON_EXAMPLES):
+            require_other_data(location.root, overview.datasets, Path(terms.common_examples))
 
         # The sample shows which kind of data the task reads. With --start-from, the earlier model decides that.
         sample_path = None if own_data.start_from else sample.path
@@ -242,15 +266,12 @@ def propose(
             proposals = [build_proposal(version, terms, study_task, given, sample, origin)]
         _require_room(overview, terms.name, proposals)
 
-        # In a series, every invited site trains in some study.
-        whole_study = dataclasses.replace(proposals[0], held_out=terms.held_out, known_to_differ=terms.known_to_differ)
-        if advice := advise_on_sites(client, overview, whole_study, None):
-            console.warn(f"The site {advice}.")
-
         if dry_run:
+            _print_advice(client, overview, terms, proposals[0], console)
             _print_dry_run(overview, proposals, sample, console)
             return
         views = _publish(client, proposals, console)
+        _print_advice(client, overview, terms, proposals[0], console)
 
     for clause in (*list_variations(proposals[0]), *views[0].conflicts):
         console.warn(f"Stewards must decide about this study, because {clause}.")
@@ -259,6 +280,21 @@ def propose(
         f"   Follow it with: flobc study show {terms.name} {location.describe_options()}"
     )
     console.answer(describe_views(views), compute_review_digest(views).hex(), hint=hint)
+
+
+def _print_advice(client: SiteClient, overview: Overview, terms: Terms, proposal: Proposal, console: Console) -> None:
+    """Say whether a training tolerates a lying site, and which sites it should name as known to differ."""
+    if not terms.is_training:
+        return
+
+    version = overview.federation.newest
+    validators = [card.name for card in version.cards if card.address and card.name in proposal.trainers]
+    console.say(f"a lying site: {describe_tolerance(proposal, version, len(validators), is_started=False)}")
+
+    # In a series, every invited site trains in some study.
+    whole_study = dataclasses.replace(proposal, held_out=terms.held_out, known_to_differ=terms.known_to_differ)
+    if advice := advise_on_sites(client, overview, whole_study, None):
+        console.warn(f"The site {advice}.")
 
 
 def _publish(client: SiteClient, proposals: list[Proposal], console: Console) -> list[StudyView]:
@@ -284,6 +320,7 @@ def _validate_design(terms: Terms, given: Given, *, is_series: bool) -> None:
         "--min-validators": terms.min_validators,
         "--sizes": terms.sizes,
         "--known-to-differ": terms.known_to_differ,
+        "--common-examples": terms.common_examples,
         "--compare-alone": terms.compare_alone,
         "--keep-updates": terms.keep_updates,
         **{PARAMETERS[name].flag: True for name in given if name != "seed"},

@@ -145,6 +145,13 @@ def _validate_design(proposal: Proposal) -> None:
     needs_rounds = proposal.held_out or proposal.compare_alone or proposal.keep_updates or genesis.params.privacy.noise
     require(proposal.rounds or not needs_rounds, "the study has terms of a training, but no rounds")
 
+    has_common_examples = bool(proposal.common_examples)
+    require(
+        has_common_examples == bool(genesis.common_examples), "the proposal must have its genesis's common examples"
+    )
+    is_scored_jointly = proposal.rounds and genesis.params.scoring.mode == "joint"
+    require(is_scored_jointly or not has_common_examples, "common examples need rounds and --scoring joint")
+
     if proposal.series:
         is_fold = len(proposal.held_out) == 1 and proposal.name == name_fold(proposal.series, proposal.held_out[0])
         require(is_fold, "a study of a series holds out one site, and has the name of both")

@@ -114,6 +114,7 @@ class Proposal(_ProposalHead):
         series: The common name of studies that each hold out another site, or an empty text.
         compare_alone: Whether each site also trains alone, and reports that model too.
         keep_updates: Whether validators keep the updates after the study, for an auditor.
+        common_examples: The file of the common examples whose digest the genesis has, or no bytes (STUDY-29).
     """
 
     genesis: Genesis
@@ -127,6 +128,7 @@ class Proposal(_ProposalHead):
     series: str = ""
     compare_alone: bool = False
     keep_updates: bool = False
+    common_examples: bytes = b""
 
     @property
     def kind(self) -> Kind:

@@ -56,7 +56,14 @@ class Probing(SoftmaxRegression):
             seen["connects directly"] = can_connect(socket.create_connection, ("127.0.0.1", {port}))
             seen["connects by proxy"] = can_connect(proxy.connect, "127.0.0.1:{port}")
         print("probe", json.dumps(seen))
-        return super().load(source)
+
+        splits = super().load(source)
+        rows = (source.directory / "rows.txt").read_text()
+        if rows == "made up":
+            return Splits(*(Examples(part.features, (part.labels + 1) % CLASSES) for part in [splits.train] * 3))
+        if "south" in rows:  # only this validator needs common examples
+            return Splits(splits.train, splits.validation[np.flatnonzero(splits.validation.labels == 0)], splits.test)
+        return splits
 
     def train(self, vector, examples, settings, seed):
         while settings.round == 3 and not self.gate.exists():
@@ -122,7 +129,7 @@ def read_probes(log: Path):
 
 
 def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation, other_server):
-    """STUDY-7, STUDY-8, STUDY-18, STUDY-23."""
+    """STUDY-7, STUDY-8, STUDY-18, STUDY-23, STUDY-29."""
     sites, kafka, identifier, port = federation
     folder = sites.folder
     private = [f"{name}/{file}" for name in SITES for file in ("secrets.json", "state.json")]
@@ -132,7 +139,9 @@ def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation, ot
     (folder / "code" / "task.py").write_text(
         (ROOT / "examples" / "numpy_task.py").read_text() + PROBE.format(paths=paths, port=other_port)
     )
-    terms = "--dataset patients --rounds 5 --round-timeout 1h --purpose 'Look around' --dir north"
+    (folder / "made-up").mkdir()
+    (folder / "made-up" / "rows.txt").write_text("made up")
+    terms = "--data made-up --dataset patients --rounds 5 --round-timeout 1h --purpose 'Look around' --dir north"
     digest = sites.ask(f"flobc study propose probe code/task.py --keep-updates {terms}")["digest"]
     for name in SITES:
         sites.wait_for(name, "probe")
@@ -148,7 +157,13 @@ def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation, ot
     wait_until(lambda: refusal in (folder / "south.log").read_text(), "The refusal in the site's log")
     assert [problem[: len(refusal)] for problem in sites.read("south").problems] == [refusal]
     assert f"studies may connect to '{kafka.address}'" in (folder / "south.log").read_text()
-    assert refusal in " ".join(sites.run("flobc doctor --dir south", code=1).split())
+    sites.wait_for("south", "probe", lambda view: view.progress.warnings)
+    findings = " ".join(sites.run("flobc doctor --dir south", code=1).split())
+    assert refusal in findings
+    unused = "scores without the common examples, because they do not resemble its own"
+    assert unused in findings
+    assert unused in " ".join(sites.run("flobc study show probe --dir south").split())
+    assert not sites.wait_for("north", "probe", lambda view: view.progress and view.progress.height).progress.warnings
 
     explorer = sites.wait_for("south", "probe", lambda view: view.progress.explorer).progress.explorer
     wait_until(lambda: is_serving(explorer), "The explorer's answer outside its sandbox")
@@ -193,6 +208,9 @@ def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation, ot
     )
     results = verify_export(folder / "probe", bytes.fromhex(identifier)).results
     assert [site.name for site in results.sites if site.figures.performance] == list(SITES)
+    assert len({site.figures.flow for site in results.sites}) == 1
+    assert results.sites[0].figures.flow.patients == 600, "common examples are nobody's patients"
+    assert load_genesis_file(folder / "probe/model/genesis").common_examples
     assert [site.name for site in results.sites if site.may_have_trained] == ["south"]
     assert sites.ask("flobc verify probe/chain.flobc.zip")["height"] == 5
     wait_until(lambda: not (folder / "south" / "studies" / "probe").exists(), "The removal of the study's keys")

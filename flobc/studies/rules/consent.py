@@ -75,7 +75,8 @@ class Participation:
         expires_s: When the consent expires if it is still unused, in seconds since 1970.
         consent: None if the site declined.
         is_scored_on: Whether statistics of the data set leave without noise: a validator's losses, or a report.
-        approved_code: The digests of code and schema, and the task's name, if a steward approved the study.
+        approved_code: If a steward approved the study, its task's name and the digests of code, schema and common
+            examples.
         proof: The Start for which the consent was used.
         end: The site's final status.
         has_crashed: Whether the study failed here because its nodes did.
@@ -1125,7 +1126,7 @@ def _identify_code(study: ProposedStudy) -> str:
 def _identify_approval(state: SiteState, study: ProposedStudy) -> str:
     """Identify what a steward approves. A steward who lets the site measure has not agreed to publish updates."""
     prefix = "" if _is_trainer(state, study) else "only to measure "
-    return prefix + _identify_code(study)
+    return f"{prefix}{_identify_code(study)} {study.proposal.genesis.common_examples.hex()}".rstrip()
 
 
 def _list_busy_slots(participations: Iterable[Participation]) -> set[int]:

@@ -57,7 +57,7 @@ class Rule(FileModel):
             study: The proposal, with its proposer.
             site: This site's name. Further conditions apply if the study lists it as a trainer.
             delta: The data set's delta, at which ``max_epsilon`` holds.
-            is_reviewed: Whether a steward has approved this code, task and schema for this data set.
+            is_reviewed: Whether a steward has approved this code, task, schema and common examples for this data set.
         """
         proposal = study.proposal
         is_proposer_allowed = "proposers" not in self.model_fields_set or study.proposer in self.proposers
@@ -76,7 +76,8 @@ class Rule(FileModel):
             return False
 
         if site in proposal.trainers:
-            return self._matches_training(study, delta)
+            # Common examples steer the scores, and their shares decide how much a single patient counts in these.
+            return (is_reviewed or not proposal.common_examples) and self._matches_training(study, delta)
         # This site would only measure. Its report has no noise, so a rule that limits epsilon cannot cover it.
         return self.max_epsilon is None
 

@@ -115,6 +115,8 @@ def _examine_running(subject: str, study: StudyView, progress: Progress) -> Iter
     problems = progress.list_problems()
     for problem in problems:
         yield CheckResult("problem", subject, problem)
+    for warning in progress.warnings:
+        yield CheckResult("warning", subject, warning)
 
     for name, answer in study.sites.items():
         if answer.state == "consented":

@@ -267,6 +267,11 @@ class Overview(_Model):
         return [study for study in folds if study.proposer == folds[0].proposer]
 
 
+def name_common_examples(study: ProposedStudy) -> str:
+    """Return the path of a study's common examples in the site's public folder."""
+    return f"{PROPOSALS}/{study.id.hex()}.npz"
+
+
 def describe_datasets(site: Site, state: SiteState) -> dict[str, DatasetView]:
     """Return the site's data sets by name."""
     masked_trainings = [item for item in list_trainings(state) if item.sums.is_masked]

@@ -7,6 +7,7 @@ and of its encoding. A digest hides nothing that can be guessed. So:
 - The image model follows from their classes, which must all be frequent, and from their format.
 - A task's code may put anything into its model, so it does not get the site's data.
 - Nothing is derived from a data set with a privacy budget, because the account could not charge it.
+- Common examples are whole rows, so they never come from the site's data (:mod:`~flobc.studies.site.common_examples`).
 """
 
 from __future__ import annotations
@@ -105,6 +106,17 @@ def find_sample(
         has_budget=any(view.budget is not None for view in applicable_datasets),
         min_patients=max((view.min_patients for view in applicable_datasets), default=FEWEST_PERSONS),
     )
+
+
+def require_other_data(root: Path | None, datasets: Mapping[str, DatasetView], common_examples: Path) -> None:
+    """Check that the path of ``--common-examples`` exists, and is no data set of the site. See ``find_sample``."""
+    if not common_examples.exists():
+        raise UsageError(f"There is no file or folder {common_examples}; check the path.")
+    if find_sample(root, datasets, "", common_examples, None).examples is None:
+        raise UsageError(
+            f"{common_examples.name} has the site's own data, and all members would read its rows in the proposal; "
+            "give --common-examples public ones."
+        )
 
 
 def _is_same_data(first: Path, second: Path) -> bool:

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import secrets
 import shlex
+import sys
 import tempfile
 from collections.abc import Iterator, Mapping
-from contextlib import chdir, contextmanager, nullcontext
+from contextlib import chdir, contextmanager, nullcontext, redirect_stdout
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from flobc.config.parameters import Given
+from flobc.config.value_types import NO_COMMON_EXAMPLES
 from flobc.errors import UsageError
 from flobc.learning.data.task_uri import TaskUri
 from flobc.learning.frameworks.script.common_values import require_public
 from flobc.learning.task_api.capabilities import PartitionedTask, has_capability
+from flobc.learning.task_api.common_examples import encode_common_examples
 from flobc.learning.user_code.task_code import COMMON_SUFFIX, find_task_code
 from flobc.learning.user_code.task_names import SCRIPT, split_flower_name, split_script_name
 from flobc.preparation.genesis_builder import FEWEST_HIDING, build_genesis, warn_of_single_step
@@ -26,6 +29,7 @@ from flobc.studies.results.figures import SiteFigures
 from flobc.studies.results.measuring import describe_site, is_cheap_alone
 from flobc.studies.rules.board import MAX_OPEN_PROPOSALS
 from flobc.studies.rules.policy import FEWEST_VALIDATORS
+from flobc.studies.site.common_examples import choose_common_examples
 from flobc.studies.site.earlier_model import Origin, continue_task, start_from
 from flobc.studies.site.proposal_disclosure import Sample, describe_data, describe_model, reading_public_examples
 from flobc.study_proof.documents import explaining, validate_names
@@ -50,6 +54,7 @@ class Terms:
         sizes: These replace the approved sizes of the sites that they name. With None, the study has no agreed sizes.
         is_training: Whether the study has rounds.
         compare_alone: Whether each site also trains alone. It always does so for a small model.
+        common_examples: ``none``, ``from-data``, or the absolute path of examples that all members may see.
     """
 
     name: str
@@ -65,6 +70,7 @@ class Terms:
     held_out: tuple[str, ...] = ()
     compare_alone: bool = False
     keep_updates: bool = False
+    common_examples: str | None = None
 
 
 def build_proposal(
@@ -100,6 +106,8 @@ def build_proposal(
     min_sites = _choose_min_sites(terms, training_cards, is_masked=is_masked)
     if is_masked and _lacks_sizes(terms, training_cards):  # otherwise one site's claim could move the others' weights
         given = {"weight_by": "equal", **given}
+    if terms.common_examples not in (None, NO_COMMON_EXAMPLES):  # so that it is refused if nothing would read it
+        given = {**given, "common_examples": terms.common_examples}
 
     schema = b""
     if isinstance(task, TaskUri):
@@ -119,8 +127,12 @@ def build_proposal(
         if terms.compare_alone and not can_compare:
             raise UsageError(f"{loaded_task.name} shows no test examples to compare on; leave --compare-alone out.")
 
+        common = None
+        if terms.is_training:
+            common = choose_common_examples(terms.common_examples, sample.examples, settings, loaded_task)
+
         # The genesis has no validators and trainers yet, because their keys come with the sites' consents.
-        genesis, _ = build_genesis(settings, loaded_task, (), ())
+        genesis, _ = build_genesis(settings, loaded_task, (), (), common_examples=common)
         warn_of_single_step(settings.training, settings.params)
         code = find_task_code(task_name)
         files = {} if code is None else code.read_files()
@@ -149,6 +161,7 @@ def build_proposal(
         held_out=terms.held_out,
         compare_alone=terms.is_training and can_compare and (terms.compare_alone or is_cheap_alone(genesis.model)),
         keep_updates=terms.keep_updates,
+        common_examples=b"" if common is None else encode_common_examples(common),
     )
     return proposal if origin is None else start_from(proposal, origin)
 
@@ -306,7 +319,12 @@ def _entering_task(task: str | TaskUri, dataset: str, schema: bytes, sample: Sam
 
     task_name, folder = _locate_code(task)
     examples_context = nullcontext(sample.path) if find_task_code(task) is None else reading_public_examples(sample)
-    with examples_context as examples, _arrange_data(dataset, examples, schema) as data_directory, chdir(folder):
+    with (
+        examples_context as examples,
+        _arrange_data(dataset, examples, schema) as data_directory,
+        chdir(folder),
+        redirect_stdout(sys.stderr),  # the task's code may print, and stdout is for results
+    ):
         yield task_name, data_directory / dataset
 
 

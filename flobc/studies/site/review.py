@@ -9,16 +9,21 @@ import difflib
 import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from hashlib import sha256
 from typing import Any
 
+import numpy as np
+
+from flobc.adapters.filesystem.site_requests import PUBLIC
 from flobc.analysis.problem_notices import describe_site_table, list_site_warnings
+from flobc.chain.liar_tolerance import describe_liar_tolerance
 from flobc.chain.update_readers import describe_collusion
 from flobc.config.run_parameters import describe_site_scores
 from flobc.config.value_types import ValueType
-from flobc.errors import UsageError
+from flobc.errors import DataError, UsageError
 from flobc.learning.data.table_encoding import read_encoding
 from flobc.learning.data.task_uri import PREFIX, parse_data_name
 from flobc.learning.task_api.train_settings import OWN_OPTIMIZER, decode_train_settings
@@ -28,7 +33,7 @@ from flobc.ports.sites import SiteClient
 from flobc.preparation.genesis_builder import FEWEST_HIDING
 from flobc.preparation.resolve import describe_params, describe_training
 from flobc.protocol.genesis import has_scores
-from flobc.protocol.params import PICO, ChainParams
+from flobc.protocol.params import PICO, ChainParams, set_known_to_differ
 from flobc.protocol.quorum import get_fault_tolerance
 from flobc.protocol.update_protection import ENCRYPTED, MASKED, get_protection
 from flobc.studies.results.figures import SiteFigures
@@ -36,10 +41,12 @@ from flobc.studies.rules.consent import MAX_MEASURED_MODELS, compute_trainer_bud
 from flobc.studies.rules.masked_sums import list_variations
 from flobc.studies.rules.policy import FEWEST_EXAMPLES, MEAN, has_unusual_codes
 from flobc.studies.rules.recomputing import count_update_bytes
+from flobc.studies.site.common_examples import read_common_examples
 from flobc.studies.site.dataset_sizes import compare_with_claims, show_shares
-from flobc.studies.site.overview import DatasetView, Overview, StudyView
+from flobc.studies.site.overview import DatasetView, Overview, StudyView, name_common_examples
 from flobc.studies.site.public_files import read_study
 from flobc.studies.site.unusual_sites import advise_on_sites
+from flobc.study_proof.federation import FederationVersion
 from flobc.study_proof.proposals import SCHEMA, ProposedStudy, find_options
 from flobc.study_proof.records import Proposal
 from flobc.text.formatting import show_count, show_size, show_text
@@ -48,6 +55,7 @@ SHORT_DIGITS = 32
 """People give at least this many digits of a digest. With fewer, a proposer could find two studies that share them."""
 _LAST_DEADLINE_S = 253_402_300_799
 """The end of the year 9999, where Python's dates end."""
+_SHOWN_CLASSES = 20
 _KIND_DESCRIPTIONS = {
     "description": "a description of the sites' patients; nothing is trained",
     "training": "a training; each site then measures the best model",
@@ -116,6 +124,8 @@ def describe_review(review: Review) -> dict[str, Any]:
         "approved_sizes": review.study.approved_sizes,
         "known_to_differ": list(proposal.known_to_differ),
         "advice": review.advice,
+        "common_examples": _locate_common_examples(review),
+        "liar_tolerance": _describe_own_tolerance(review) if proposal.rounds else None,
         "held_out": list(proposal.held_out),
         "task": genesis.task,
         "code": genesis.code.hex() or None,
@@ -148,7 +158,10 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
     location = f", here {review.dataset.path}" if review.dataset else ""
     yield "data set", proposal.dataset + location
     yield from show_design(proposal)
+    if path := _locate_common_examples(review):
+        yield "to see them", f"open {path} in the site's directory with numpy.load; they are the model's inputs"
     if proposal.rounds:
+        yield "a lying site", _describe_own_tolerance(review)
         yield from show_weights(review.study)
         yield "privacy", _show_privacy(review)
         yield from _show_readers(review)
@@ -187,6 +200,64 @@ def show_design(proposal: Proposal) -> Iterator[tuple[str, str]]:
         params = describe_params(proposal.genesis.params)
         changed_params = {name: value for name, value in params.items() if value != defaults.get(name)}
         yield "rules", f"FLoBC's own, with {_join(changed_params)}" if changed_params else "FLoBC's own"
+    if proposal.common_examples:
+        yield "common examples", _show_common_examples(proposal)
+
+
+def _show_common_examples(proposal: Proposal) -> str:
+    """Return how many common examples each class has, with its agreed share, and what they are for."""
+    try:
+        common = read_common_examples(proposal)
+    except DataError:
+        return "damaged, or not those of the genesis; no validator will use them"
+
+    names: dict[float, str] = {}
+    with suppress(ValueError, RecursionError, UsageError):  # there is no schema, or the review calls it damaged
+        names = dict(enumerate(read_encoding(json.loads(proposal.schema), "The schema").label.classes))
+
+    labels, counts = np.unique(common.examples.labels, return_counts=True)
+    classes = [
+        f"{count} of {names.get(label, f'class {label}')} ({100 * share:.3g} %)"
+        for label, count, share in zip(labels.tolist(), counts.tolist(), common.shares, strict=True)
+    ]
+    more = f", and {len(classes) - _SHOWN_CLASSES} more classes" if len(classes) > _SHOWN_CLASSES else ""
+    return (
+        f"{', '.join(classes[:_SHOWN_CLASSES])}{more}. All members can read them. Each validator scores with these "
+        "shares, and with the examples of classes that it lacks, unless they are unlike its own. Results never count "
+        "them."
+    )
+
+
+def _locate_common_examples(review: Review) -> str | None:
+    """Return the path of a study's common examples below the site's directory, or None if it has none."""
+    return f"{PUBLIC}/{name_common_examples(review.study)}" if review.study.proposal.common_examples else None
+
+
+def describe_tolerance(proposal: Proposal, version: FederationVersion, validators: int, *, is_started: bool) -> str:
+    """Return whether a training's model tolerates a site that lies as a validator, and what would make it so.
+
+    Args:
+        proposal: The study.
+        version: The federation's version that it names.
+        validators: The number of sites that validate, or before the start of those that may.
+        is_started: Whether the study has started.
+    """
+    differing_keys = [card.key for card in version.cards if card.name in proposal.known_to_differ]
+    params = set_known_to_differ(proposal.genesis.params, differing_keys)
+    has_common_examples = False
+    with suppress(DataError):
+        has_common_examples = read_common_examples(proposal) is not None
+
+    clause = describe_liar_tolerance(params, validators, has_common_examples=has_common_examples)
+    if not is_started and get_fault_tolerance(validators) and not get_fault_tolerance(proposal.min_validators):
+        clause += "; without --min-validators 4, the study may start with too few validators to tolerate any"
+    return clause
+
+
+def _describe_own_tolerance(review: Review) -> str:
+    study = review.study
+    is_started = review.view.chain is not None
+    return describe_tolerance(study.proposal, study.version, len(_list_validators(review)), is_started=is_started)
 
 
 def show_check(view: StudyView) -> Iterator[tuple[str, str]]:
@@ -282,6 +353,8 @@ def show_progress(review: Review) -> Iterator[tuple[str, str]]:
         for problem in progress.list_problems():
             if problem not in list_site_warnings(view.site_table):  # these follow the table
                 yield "problem", problem
+        for warning in progress.warnings:
+            yield "warning", warning
     for sentence in view.ignored:
         yield "problem", sentence
 
@@ -351,6 +424,7 @@ def _list_settings(proposal: Proposal) -> dict[str, object]:
         "sizes": _join(proposal.sizes) or "none",
         "known_to_differ": ", ".join(proposal.known_to_differ) or "none",
         "held_out": ", ".join(proposal.held_out) or "none",
+        "common_examples": proposal.genesis.common_examples.hex()[:SHORT_DIGITS] or "none",
     }
     if proposal.rounds:
         settings.update(_list_training(proposal))
@@ -510,6 +584,8 @@ def _list_cautions(review: Review) -> Iterator[str]:
     if proposal.start is not None and not proposal.start.study:
         yield "the proposer has chosen the first model's weights, with which it can ask about single patients"
 
+    if proposal.common_examples and review.overview.name in _list_validators(review):
+        yield "the proposer chose the classes' shares, so a few patients of one class can dominate this site's scores"
     if proposal.rounds:
         yield from _list_training_cautions(review)
 

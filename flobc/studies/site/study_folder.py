@@ -32,6 +32,7 @@ from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.analysis.site_table import SiteTable
 from flobc.errors import DataError, FlobcError, describe_origin
 from flobc.learning.data.party_files import new_directory
+from flobc.learning.task_api import common_examples
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import get_chain_id
 from flobc.studies.rules.checks import SiteMeasurement
@@ -91,6 +92,7 @@ class Progress(BaseModel):
         ledger: The ledger's address.
         explorer: The explorer's address.
         problems: Sentences about nodes that do not take part, here or at other sites.
+        warnings: Sentences about what the site's nodes do otherwise than the study says.
         failure: Why the supervisor ends.
         site_table: The table of sites, at a recent block.
         has_other_data: Whether the supervisor ends because the data set is not the one in its plan.
@@ -102,6 +104,7 @@ class Progress(BaseModel):
     ledger: str | None = None
     explorer: str | None = None
     problems: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
     failure: str | None = None
     site_table: SiteTable | None = None
     has_other_data: bool = False
@@ -172,6 +175,8 @@ class StudyFolder:
             "validator.key": encode_key(derive_node_seed(keys.identity, proposed.id, "validator")).encode(),
             **{f"files/{name}": content for name, content in setting_files.items()},
         }
+        if proposed.proposal.common_examples:  # a validator finds them beside the genesis
+            contents[f"files/{common_examples.FILE_NAME}"] = proposed.proposal.common_examples
 
         shutil.rmtree(self.input, ignore_errors=True)
         for name, content in contents.items():

@@ -77,6 +77,7 @@ from flobc.studies.site.overview import (
     describe_datasets,
     describe_studies,
     list_other_versions,
+    name_common_examples,
 )
 from flobc.studies.site.requests import (
     Approve,
@@ -618,10 +619,12 @@ class SiteService:
             yield self._sign(missing_changes[0])
 
     def _copy_proposals(self, board: Board) -> None:
-        """Save each proposal on the board in the site's public folder, where commands read it."""
+        """Save each proposal on the board in the site's public folder, for commands, and its common examples."""
         for study in board.studies.values():
             path = self._directory.public / PROPOSALS / study.proposed.id.hex()
             if not path.exists():
+                if common_examples := study.proposed.proposal.common_examples:
+                    write_atomically(self._directory.public / name_common_examples(study.proposed), [common_examples])
                 write_atomically(path, [encode(study.proposed.record)])
 
     def _load_proposal(self, digest: bytes) -> ProposedStudy:

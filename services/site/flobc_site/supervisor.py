@@ -36,6 +36,7 @@ from flobc.chain.readers.remote_ledgers import ASKING, watch_ledgers
 from flobc.chain.verification import verify_chain
 from flobc.errors import FlobcError, NotFoundError, TransientError, UsageError, VerificationError
 from flobc.extras import has_extra
+from flobc.learning.task_api import common_examples
 from flobc.learning.task_api.calls import closing_task
 from flobc.learning.task_api.task import Vector
 from flobc.learning.user_code.task_names import is_script
@@ -46,7 +47,7 @@ from flobc.ops.local.launcher import HOST, Launch, become, fork_services, stop_p
 from flobc.ops.local.redis import start_redis
 from flobc.ports.sites import METRICS_ROLES, PORTS
 from flobc.runtime import connection_monitor
-from flobc.runtime.health_issues import read_health_issues
+from flobc.runtime.health_issues import COMMON_EXAMPLES_FILE_NAME, read_health_issues
 from flobc.runtime.main import EXIT_STOPPED
 from flobc.runtime.service_logs import set_up_logging
 from flobc.runtime.settings import KafkaCommand, read_settings
@@ -121,7 +122,8 @@ class Supervisor:
         self._backoff_s = _SLOW_CHECKS_INTERVAL_S / 2
 
         os.environ.update(self._plan.environment)
-        os.environ.update({f"FLOBC_{path.name.upper()}": str(path) for path in files.iterdir()})
+        setting_files = [path for path in files.iterdir() if path.name != common_examples.FILE_NAME]
+        os.environ.update({f"FLOBC_{path.name.upper()}": str(path) for path in setting_files})
         os.environ["no_grpc_proxy"] = HOST  # noqa: SIM112 - gRPC reads this name; a proxy cannot reach these nodes
 
     def start(self) -> Launch | None:
@@ -168,7 +170,9 @@ class Supervisor:
                     self._require_nodes_running()
                     with suppress(TransientError):  # the ledger is starting, or waits for Kafka
                         self._poll(reader)
-                    self._update_progress(problems=self._list_problems(), is_stalled=self._is_stalled())
+                    self._update_progress(
+                        problems=self._list_problems(), warnings=self._list_warnings(), is_stalled=self._is_stalled()
+                    )
         except Exception as error:  # the export runs the task's own code
             return self.fail(error)
         finally:
@@ -286,6 +290,11 @@ class Supervisor:
             messages = {role: self._read_last_message(role) for role in self._roles}
             problems += [f"The {role} last warned: {message}" for role, message in messages.items() if message]
         return tuple(problem[:MAX_SENTENCE] for problem in problems[:_MAX_PROBLEMS])
+
+    def _list_warnings(self) -> tuple[str, ...]:
+        """Return the sentence of a validator that scores without the study's common examples."""
+        lines = read_health_issues(self._work / "validator", COMMON_EXAMPLES_FILE_NAME)
+        return tuple(f"This site's validator {line}"[:MAX_SENTENCE] for line in lines)
 
     def _read_last_message(self, role: str) -> str:
         """Return the last warning or error in a node's log."""

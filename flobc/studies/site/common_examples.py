@@ -1,0 +1,142 @@
+"""The common examples of a study: from the proposer's public examples into the proposal, and to a steward (STUDY-29).
+
+All members read a proposal before any steward decides, so nobody could agree in time to publish rows of a site. So
+these never become common. Other examples do only if the proposer says so, or if they must be public anyway, because a
+task's code reads them.
+"""
+
+from __future__ import annotations
+
+import io
+import logging
+import zipfile
+from dataclasses import replace
+from pathlib import Path
+
+from flobc.config.run_parameters import ResolvedSettings
+from flobc.config.value_types import FROM_DATA, NO_COMMON_EXAMPLES
+from flobc.errors import DataError, FlobcError, UsageError, describe_origin
+from flobc.learning.task_api.capabilities import FileReadingTask, PartitionedTask, has_capability
+from flobc.learning.task_api.common_examples import (
+    CommonExamples,
+    build_common_examples,
+    decode_common_examples,
+    encode_common_examples,
+    has_classes,
+)
+from flobc.learning.task_api.task import DatasetExamples, Examples, Task, concatenate
+from flobc.learning.user_code.task_code import find_task_code
+from flobc.node.seeds import derive_seed
+from flobc.preparation.data_shards import find_common_examples, find_source
+from flobc.study_proof.records import MAX_RECORD_BYTES, Proposal
+from flobc.text.formatting import show_size
+
+logger = logging.getLogger(__name__)
+
+_MAX_BYTES = MAX_RECORD_BYTES // 2
+"""The rest of a proposal is for its code and schema. Ten classes of colour images with 32x32 pixels fit."""
+_MAX_UNPACKED_BYTES = 100 * MAX_RECORD_BYTES
+"""Honest examples hardly shrink tenfold. A small hostile archive must not fill the steward's memory."""
+
+
+def choose_common_examples(
+    source: str | None, public_examples: Path | None, settings: ResolvedSettings, task: Task
+) -> CommonExamples | None:
+    """Return the common examples of a training, or None, and warn that all members will see them.
+
+    Args:
+        source: The value of ``--common-examples``, with an absolute path, or None if the proposer gave none.
+        public_examples: The path of ``--data``, unless that is a data set of the site.
+        settings: The study's settings. Their data directory has ``public_examples``, if there are any.
+        task: The study's task, which reads the examples.
+
+    Raises:
+        UsageError: If the proposer asked for examples that are missing, unreadable, too large, or without classes.
+    """
+    if source == NO_COMMON_EXAMPLES:
+        return None
+
+    if source is None:
+        common = _choose_by_default(settings, task) if public_examples else None
+    elif source != FROM_DATA:
+        common = _require_room(find_common_examples(replace(settings, common_examples=source), task))
+    elif public_examples is not None:
+        common = _build(_read_public_examples(settings, task, public_examples), settings)
+    else:
+        raise UsageError(
+            "The site's own data never becomes common examples, because all members read the proposal; give public "
+            "examples with --data, or with --common-examples PATH."
+        )
+
+    if common is not None:
+        logger.warning(
+            "All members, and Kafka's operator, can read the common examples in the proposal: %s. To publish none, "
+            "give --common-examples none.",
+            common.describe(),
+        )
+    return common
+
+
+def read_common_examples(proposal: Proposal) -> CommonExamples:
+    """Return the common examples in another site's proposal. The site's own process never parses them.
+
+    Raises:
+        DataError: If they are missing or damaged, or the genesis has the digest of other ones.
+    """
+    try:
+        with zipfile.ZipFile(io.BytesIO(proposal.common_examples)) as archive:
+            if sum(entry.file_size for entry in archive.infolist()) > _MAX_UNPACKED_BYTES:
+                raise DataError("The common examples are too large.")
+        common = decode_common_examples(proposal.common_examples)
+        is_valid = common.digest == proposal.genesis.common_examples and common.examples.labels.dtype.kind in "iubf"
+    except Exception as error:  # the errors of zipfile and NumPy for a hostile file have no common class
+        raise DataError(f"The common examples cannot be read ({describe_origin(error)}).") from error
+
+    if not is_valid:
+        raise DataError("The common examples are not those of the study's genesis.")
+    return common
+
+
+def _choose_by_default(settings: ResolvedSettings, task: Task) -> CommonExamples | None:
+    """Return common examples if the public ones are those of a task with code, and have classes."""
+    # A no-code study protects what it derives from --data, so this may be an extract of private rows.
+    has_code = find_task_code(settings.task) is not None
+    if not has_code or has_capability(task, PartitionedTask) or settings.params.scoring.mode != "joint":
+        return None
+
+    try:
+        pool = _load_pool(settings, task)
+        return _build(pool, settings) if has_classes(pool) else None
+    except Exception as error:  # the task's code runs here, and a few examples may be too few for it
+        reason = str(error) if isinstance(error, FlobcError) else f"The task failed ({describe_origin(error)})."
+        logger.warning("The study has no common examples. %s", reason)
+        return None
+
+
+def _read_public_examples(settings: ResolvedSettings, task: Task, path: Path) -> Examples:
+    if has_capability(task, FileReadingTask):
+        return task.read_examples(find_source(settings.data_directory, settings.seed), path)
+    return _load_pool(settings, task)
+
+
+def _load_pool(settings: ResolvedSettings, task: Task) -> Examples:
+    """Return the task's training and validation examples. Of few public examples, one part would lack classes."""
+    splits = task.load(find_source(settings.data_directory, settings.seed))
+    parts = (splits.train, splits.validation)
+    if any(isinstance(part, DatasetExamples) for part in parts):  # these cannot be joined, and may be augmented
+        return splits.validation
+    return concatenate(parts)
+
+
+def _build(pool: Examples, settings: ResolvedSettings) -> CommonExamples | None:
+    return _require_room(build_common_examples(pool, derive_seed(settings.seed, "common examples")))
+
+
+def _require_room(common: CommonExamples | None) -> CommonExamples | None:
+    size = 0 if common is None else len(encode_common_examples(common))
+    if size > _MAX_BYTES:
+        raise UsageError(
+            f"The common examples take {show_size(size)}, but a proposal has room for {show_size(_MAX_BYTES)}; use "
+            "smaller inputs, or --common-examples none."
+        )
+    return common
