@@ -1,8 +1,9 @@
-"""The contribution statement: how much of the fall of the validators' loss each trainer brought.
+"""The contribution statement, which is the reward: how much of the fall of the validators' loss each trainer brought.
 
 Theory of operation: a block has each validator's losses of the parent and of the block's model, and the *novelty*
-of each update: the part of its score that the chain's last step does not explain. The fall of the loss is divided among
-the updates by novelty, length and share. So what anyone could compute from the public models earns nothing.
+of each update: the part of its score that no public knowledge explains (:mod:`flobc.node.novelty`). The fall of the
+loss is divided among the updates by novelty and weight. An update that is longer than usual earns no more. An update
+that was left out for low trust earns nothing, and is charged for the harm that it would have done.
 
 Each validator's estimates are summed over the blocks. The statement is the trimmed mean of these sums, so a lying
 validator is either trimmed or near the honest ones. Its uncertainty is the standard error of this mean.
@@ -16,6 +17,7 @@ from __future__ import annotations
 
 import dataclasses
 import math
+import statistics
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -23,7 +25,7 @@ from dataclasses import dataclass
 import numpy as np
 import numpy.typing as npt
 
-from flobc.protocol.blocks import Block
+from flobc.protocol.blocks import FACTOR_ONE, Block, Body, Reason
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.params import ChainParams
 from flobc.protocol.quorum import get_fault_tolerance
@@ -41,12 +43,14 @@ class Account:
         updates: The number of the trainer's updates that these blocks decide.
         used: The number of those with a share in a model.
         configured_at: The height of the block that made the configuration.
+        unmeasured: The number of scored updates for which too few validators stated a novelty. They are worth 0.
     """
 
     values: Floats
     updates: int = 0
     used: int = 0
     configured_at: int = 0
+    unmeasured: int = 0
 
 
 def add_accounts(accounts: Sequence[Account]) -> Account:
@@ -56,6 +60,7 @@ def add_accounts(accounts: Sequence[Account]) -> Account:
         updates=sum(account.updates for account in accounts),
         used=sum(account.used for account in accounts),
         configured_at=accounts[0].configured_at,
+        unmeasured=sum(account.unmeasured for account in accounts),
     )
 
 
@@ -85,6 +90,7 @@ class Statement:
     """The contributions in the blocks ``first`` to ``last``, by rank.
 
     ``missing`` has the first and last height of each run of blocks that is not included, because it was not available.
+    ``unmeasured`` counts the updates that earn nothing because too few validators stated a novelty for them.
     """
 
     chain: bytes
@@ -92,6 +98,7 @@ class Statement:
     last: int
     missing: tuple[tuple[int, int], ...]
     contributions: tuple[Contribution, ...]
+    unmeasured: int
 
 
 def find_obstacle(params: ChainParams) -> str | None:
@@ -110,42 +117,79 @@ def find_obstacle(params: ChainParams) -> str | None:
 def estimate_block(block: Block) -> list[tuple[bytes, Account]]:
     """Return, for each decision of a certified block, the update's trainer and an account with the update's value.
 
-    An update is worth 0 if it was not scored, or if the block took no step.
+    An update is worth 0 if it was not scored, if the block took no step, or if too few validators stated novelties.
     """
-    decisions = block.body.decisions
-    values = np.zeros((len(block.header.validators), len(decisions)))
-    if block.body.passes and block.body.scored and block.header.model_step is not None:
-        values[:, block.body.scored] = _estimate_values(block)
+    header = block.header
+    body = block.body
 
-    configured_at = block.header.configured_at
+    values = np.zeros((len(header.validators), len(body.decisions)))
+    is_unmeasured = False
+    if body.passes and body.scored and header.model_step is not None:
+        estimates = _estimate_values(body)
+        # Most of the validators that count must be honest, because their median stands in for the others.
+        is_unmeasured = len(estimates) <= 2 * get_fault_tolerance(len(header.validators))
+        if not is_unmeasured:
+            values[:, body.scored] = _fill_absent(header.validators, estimates)
+
     accounts = []
-    for index, decision in enumerate(decisions):
-        account = Account(values[:, index], updates=1, used=int(decision.share > 0), configured_at=configured_at)
+    for index, decision in enumerate(body.decisions):
+        account = Account(
+            values[:, index],
+            updates=1,
+            used=int(decision.share > 0),
+            configured_at=header.configured_at,
+            unmeasured=int(is_unmeasured and decision.is_scored),
+        )
         accounts.append((decision.trainer, account))
     return accounts
 
 
-def _estimate_values(block: Block) -> Floats:
-    """Return each validator's estimate of how much each scored update lowered the loss.
+def _estimate_values(body: Body) -> dict[bytes, Floats]:
+    """Return the value of each scored update, of shape (updates,), for each validator that has stated novelties.
 
-    A validator divides the fall of its loss among the updates. With ``length = share * norm``, an update gets
-    ``fall * length * novelty / sum(length * max(|score|, |novelty|))``, where the sum runs over all scored updates.
-
-    Returns:
-        The estimates, with the shape (validators, updates).
+    A validator divides the fall of its loss. An update with a share gets ``fall * length * novelty / total``, where
+    ``total`` is their sum of ``length * max(|score|, |novelty|)``. An update that was left out for low trust has its
+    score in place of the novelty, but only a negative one, because harm needs no novelty.
     """
-    body = block.body
-    lengths = np.array([float(body.decisions[index].share * body.headers[index].norm) for index in body.scored])
+    is_distrusted = np.array([body.decisions[index].reason is Reason.LOW_TRUST for index in body.scored])
+    lengths = _compute_lengths(body, is_distrusted)
 
     estimates = {}
     for validator, measurement in body.passes[-1].measurements.items():
+        if not measurement.novelties:
+            continue
+
         parent_loss, model_loss = read_losses((measurement.parent, measurement.model))
         # A loss that is not finite is stored as the largest float. A fall from there would outweigh all other blocks.
+        # A rise costs nothing, or the noise of a converged model would slowly take every reward back.
         fall = max(parent_loss - model_loss, 0) if parent_loss < np.finfo(np.float32).max else 0
+
         magnitudes = np.maximum(np.abs(measurement.scores), np.abs(measurement.novelties))
-        total = lengths @ magnitudes or 1  # if the sum is 0, so are all numerators
-        estimates[validator] = fall * lengths * measurement.novelties / total
-    return _fill_absent(block.header.validators, estimates)
+        total = lengths[~is_distrusted] @ magnitudes[~is_distrusted]
+        merits = np.where(is_distrusted, np.minimum(measurement.scores, 0), measurement.novelties)
+        parts = lengths * merits / total if total else np.zeros(len(lengths))
+        estimates[validator] = fall * np.maximum(parts, -1)  # no charge exceeds what the round brought
+    return estimates
+
+
+def _compute_lengths(body: Body, is_distrusted: npt.NDArray[np.bool_]) -> Floats:
+    """Return each scored update's length in the step, but at most that of a usual update with the same weight.
+
+    So a longer update earns no more, and a shorter one earns less. A distrusted update counts with the mean weight.
+    """
+    decisions = [body.decisions[index] for index in body.scored]
+    norms = np.array([body.headers[index].norm for index in body.scored], np.float64)
+    shares = np.array([decision.share for decision in decisions], np.float64)
+    weights = np.array([decision.weight * decision.discount / FACTOR_ONE for decision in decisions])
+
+    # Idle trainers do not count for the usual norm. Half of them could otherwise cancel all rewards.
+    is_used = shares * norms > 0
+    if not is_used.any():
+        return np.zeros(len(decisions))
+    usual_norm = statistics.median_low(norms[is_used])
+
+    lengths = np.minimum(shares * norms, weights * usual_norm)
+    return np.where(is_distrusted, weights[is_used].mean() * np.minimum(norms, usual_norm), lengths)
 
 
 def _fill_absent(validators: Sequence[bytes], rows: Mapping[bytes, Floats]) -> Floats:
@@ -195,7 +239,8 @@ class ContributionTotals:
             last: The height of the last one.
             missing: The heights between them that were not added, in ascending order.
         """
-        return Statement(get_chain_id(self._genesis), first, last, _find_spans(missing), self.rank())
+        unmeasured = sum(account.unmeasured for accounts in self._accounts.values() for account in accounts.values())
+        return Statement(get_chain_id(self._genesis), first, last, _find_spans(missing), self.rank(), unmeasured)
 
 
 def _find_spans(heights: Iterable[int]) -> tuple[tuple[int, int], ...]:

@@ -9,13 +9,13 @@ from flobc.analysis.site_table import has_body
 from flobc.chain.readers import ChainReader
 from flobc.errors import UsageError
 from flobc.protocol.roles.light_client import require_certified
-from flobc.text.formatting import build_table
+from flobc.text.formatting import build_table, show_count
 
 TITLES = ("rank", "trainer", "contribution", "standard error", "updates", "used")
 MEANING = (
-    "A trainer's contribution is its part of the fall of the validators' loss, summed over the blocks. Only what is "
-    "new in an update counts: repeating the chain's last step earns nothing, and neither does noise. A low value does "
-    "not prove bad intent, because validators may lack the kind of data that the trainer has."
+    "A trainer's contribution is its reward: its part of the fall of the validators' loss, summed over the blocks. "
+    "Only what is new in an update counts. The chain's steps, noise and a greater length earn nothing, and harm is "
+    "charged. A low value does not prove bad intent, because unusual data can lower it too."
 )
 _MAX_SPANS = 5
 _MAX_DRAWN = 20
@@ -64,6 +64,7 @@ def describe_statement(statement: Statement) -> dict[str, object]:
         "first": statement.first,
         "last": statement.last,
         "missing": [list(span) for span in statement.missing],
+        "unmeasured": statement.unmeasured,
         "contributions": [describe_contribution(item) for item in statement.contributions],
     }
 
@@ -81,16 +82,22 @@ def describe_contribution(item: Contribution) -> dict[str, object]:
 
 
 def describe_range(statement: Statement) -> str:
-    """Return a sentence that says which blocks a statement covers, and one that names the missing blocks, if any."""
+    """Return a sentence that says which blocks a statement covers, and one for each thing that it lacks."""
     if statement.last < statement.first:
         return "The statement covers no blocks yet."
-    covered = f"The statement covers {_name_blocks([(statement.first, statement.last)])}."
-    if not statement.missing:
-        return covered
-    return (
-        f"{covered} It is incomplete: it lacks {_name_blocks(statement.missing)}, whose content is not available here; "
-        "use a copy of the chain that has them."
-    )
+
+    sentences = [f"The statement covers {_name_blocks([(statement.first, statement.last)])}."]
+    if statement.missing:
+        sentences.append(
+            f"It is incomplete: it lacks {_name_blocks(statement.missing)}, whose content is not available here; use a "
+            "copy of the chain that has them."
+        )
+    if statement.unmeasured:
+        sentences.append(
+            f"It leaves out {show_count(statement.unmeasured, 'update')}, because too few validators had seen the "
+            "chain's steps before them."
+        )
+    return " ".join(sentences)
 
 
 def _name_blocks(spans: Sequence[tuple[int, int]]) -> str:

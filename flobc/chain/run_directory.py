@@ -7,6 +7,7 @@
     DIR/payloads/       every update's chunks     DIR/models/   the newest models
     DIR/seals/          each validator's last seal             DIR/rounds.jsonl  test results per round
     DIR/residuals/      what the codec left out of each trainer's last update
+    DIR/sketches/       each validator's sketches of the last models, for the contribution statement
     DIR/noise.key       the secret behind all noise that trainers add to their updates
     DIR/encoding.json   how own data is encoded   DIR/sites.json  the last results at each site
     DIR/masks.json      a few test images of a segmentation, with their masks
@@ -277,6 +278,7 @@ class Stores:
         noise_key: The key from which all training noise is derived. The trainers' keys follow from the seed, which
             others can guess (PRIV-14). It is None in simulations and with ``--task-noise seeded``.
         open_residuals: Opens the store of residuals of the trainer with this number.
+        open_sketches: Opens the store in which the validator with this number keeps its sketches of models.
         state_directory: Where trainers keep their own states. It is None for a run in memory.
     """
 
@@ -289,6 +291,7 @@ class Stores:
     record_test: Callable[[TestReport], None] = lambda _: None
     noise_key: Identity | None = None
     open_residuals: Callable[[int], ModelStore] = lambda _: MemoryModels()
+    open_sketches: Callable[[int], ModelStore] = lambda _: MemoryModels()
     state_directory: Path | None = None
 
 
@@ -331,12 +334,13 @@ def open_file_stores(root: Path, genesis: Genesis) -> Iterator[Stores]:
             seals=FileSeals(root / "seals", log.sync),
             record_test=functools.partial(append_test, root),
             open_residuals=functools.partial(open_residual_files, root),
+            open_sketches=lambda validator: FileModels(root / "sketches" / str(validator)),
             state_directory=root / "local",
         )
     finally:
         log.sync()
         log.close()
-        for folder in (*folders, *root.glob("residuals/*")):
+        for folder in (*folders, *root.glob("residuals/*"), *root.glob("sketches/*")):
             remove_unfinished(folder)  # the stores keep deleted files for reuse while they are open
 
 

@@ -42,7 +42,7 @@ LOCK = "lock"
 PREFIX = "flobc-explorer-"
 MIN_ABANDONED_AGE_S = 60
 """Age below which a temporary directory is never deleted, because its explorer may not have locked it yet."""
-FORMAT = 13
+FORMAT = 14
 """Increase this with every change of the tables or of their content."""
 _CREATE_MARK_TABLE = "CREATE TABLE mark (format INTEGER, release TEXT, chain BLOB)"
 
@@ -190,7 +190,7 @@ CREATE TABLE works (
 CREATE TABLE signs (height INTEGER PRIMARY KEY, found TEXT, figures TEXT);
 CREATE TABLE accounts (
   height INTEGER, place INTEGER, trainer BLOB, estimates BLOB, used INTEGER,
-  configured_at INTEGER, PRIMARY KEY (height, place)) WITHOUT ROWID;
+  configured_at INTEGER, unmeasured INTEGER, PRIMARY KEY (height, place)) WITHOUT ROWID;
 """
 """The tables ``outcomes`` and ``works`` contain sums over all blocks, so that pages need not compute them.
 
@@ -465,6 +465,7 @@ class Index:
                     "estimates": account.values.tobytes(),
                     "used": account.used,
                     "configured_at": account.configured_at,
+                    "unmeasured": account.unmeasured,
                 }
                 for place, (trainer, account) in enumerate(estimate_block(block))
             ]

@@ -23,7 +23,7 @@ from functools import partial
 
 import numpy as np
 
-from flobc.errors import DataError, NotFoundError, TransientError, UsageError
+from flobc.errors import TransientError, UsageError
 from flobc.host.process_pool import WorkerDied
 from flobc.learning.task_api.calls import evaluate_many, train_many
 from flobc.learning.task_api.capabilities import LoopDeclaringTask, PartitionedTask, ProcessTask, has_capability
@@ -34,6 +34,7 @@ from flobc.learning.task_api.validation_budget import count_reference_steps, get
 from flobc.node.aggregation import Aggregated
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_metric
 from flobc.node.mapped_vectors import release
+from flobc.node.novelty import PublicDirections
 from flobc.node.reference_data import ReferenceData
 from flobc.node.seeds import derive_seed
 from flobc.numerics.numba_support import Float64s
@@ -55,10 +56,11 @@ class References:
         engine: Has the task, and holds the results between their uses.
         shard: The validator's examples, on which it trains.
         evaluated: The part of the shard on which it measures losses.
+        public: Removes what is public from a reference.
         common_examples: The chain's common examples, which fill the shard's classes, or None.
 
     Attributes:
-        common_examples: The chain's common examples, also if this validator refuses them, or None.
+        public: The argument of this name.
         data: The examples of the references.
     """
 
@@ -67,16 +69,19 @@ class References:
         engine: LearningEngine,
         shard: Examples,
         evaluated: Examples,
+        public: PublicDirections,
         common_examples: CommonExamples | None = None,
     ) -> None:
         self._engine = engine
-        self.common_examples = None if common_examples is None else common_examples.examples
+        self.public = public
+        self._common_examples = None if common_examples is None else common_examples.examples
         self.data = ReferenceData(engine.task, engine.genesis, shard, common_examples)
         self._evaluation_examples = evaluated
         self._sample_size = None if has_capability(engine.task, PartitionedTask) else get_sample_size(engine.genesis)
 
         self._needs_all_steps = False
         self._directions: ByteBoundedMemo[Vector] = ByteBoundedMemo(2, lambda _: 1)
+        self._common_sketches: ByteBoundedMemo[Vector] = ByteBoundedMemo(2, lambda _: 1)
         self._constant_loss: float | None = None
 
     def get_direction(self, digest: bytes, model: Vector, height: int, training: str) -> Vector:
@@ -94,6 +99,19 @@ class References:
         key = digest + height.to_bytes(8)
         train = partial(self._train, model, height, training, derive_seed(0, "reference", key.hex()))
         return self._directions.get(key + training.encode(), lambda: self._engine.hold(train()))
+
+    def list_common_sketches(self, digest: bytes, model: Vector, height: int, training: str) -> list[Vector]:
+        """Return the sketch of how training on the common examples alone moves a model, or none without such examples.
+
+        The arguments are those of ``get_direction``. Examples that this validator refuses count too: they are public.
+        """
+        if self._common_examples is None:
+            return []
+
+        key = digest + height.to_bytes(8) + training.encode()
+        train = partial(self._train_on_common, self._common_examples, model, height, training)
+        get_direction = partial(self._engine.common_directions.get, key, train)
+        return [self._common_sketches.get(key, lambda: self.public.sketcher.sketch(get_direction()))]
 
     def get_constant_loss(self, parent: Vector, parent_loss: float) -> float:
         """Return the loss of a constant answer. It is measured once (JOINT-3).
@@ -129,28 +147,49 @@ class References:
 
         If the task's training fails, this returns zeros, which give every update the score 0.
         """
-        task = self._engine.task
-
-        # The learning rate of a private chain is meant for clipped gradients, and a validator does not clip.
-        is_private = self._engine.genesis.params.privacy.noise
-        whole_round = task.default_settings if is_private else decode_train_settings(training)
-        whole_round = replace(whole_round.at_round(height), round=0)  # no task needs to know the round for this
-
-        settings = whole_round
-        if has_capability(task, ProcessTask) and settings.steps:
-            settings = replace(settings, steps=count_reference_steps(settings.steps, settings.validation_examples))
-
+        whole_round = self._get_settings(height, training)
         try:
             size = min(self._sample_size or REFERENCE_EXAMPLES, REFERENCE_EXAMPLES)
-            shard = self.data.draw(size, seed)
-            if self._sample_size is None:
-                return self._train_on_shard(model, shard, settings, whole_round, seed)
-            return self._train_once(model, sample_evenly(shard, size, seed), settings, seed)
+            return self._train_within_budget(model, self.data.draw(size, seed), whole_round, seed)
         except (TransientError, WorkerDied):
             raise
         except Exception as error:  # a user's task may raise anything; the losses still count, and the round continues
             logger.warning("A validator cannot train on its shard, so it gives every update the score 0: %s", error)
             return np.zeros(self._engine.coding.layout.trained, np.float32)
+
+    def _train_on_common(self, common: Examples, model: Vector, height: int, training: str) -> Vector:
+        """Return the direction in which a trainer with only the common examples would move ``model``, or zeros."""
+        whole_round = self._get_settings(height, training)
+        seed = derive_seed(0, "common", height)
+
+        # A validator trains for one epoch, so the examples are repeated as often as a trainer would see them.
+        count = (whole_round.steps or 0) * whole_round.batch_size or (whole_round.epochs or 1) * len(common)
+        rows = np.resize(np.arange(len(common)), min(count, self._sample_size or count, REFERENCE_EXAMPLES))
+        try:
+            return self._train_within_budget(model, common[rows], whole_round, seed)
+        except (TransientError, WorkerDied):
+            raise
+        except Exception as error:  # a user's task may raise anything for examples of another form
+            logger.warning("A validator cannot train on the common examples, so they count as new: %s", error)
+            return np.zeros(self._engine.coding.layout.trained, np.float32)
+
+    def _get_settings(self, height: int, training: str) -> TrainSettings:
+        """Return the settings of a trainer's whole round."""
+        # The learning rate of a private chain is meant for clipped gradients, and a validator does not clip.
+        is_private = self._engine.genesis.params.privacy.noise
+        whole_round = self._engine.task.default_settings if is_private else decode_train_settings(training)
+        return replace(whole_round.at_round(height), round=0)  # no task needs to know the round for this
+
+    def _train_within_budget(self, model: Vector, shard: Examples, whole_round: TrainSettings, seed: int) -> Vector:
+        """Return the direction from a training that is as short as this validator's budget requires."""
+        settings = whole_round
+        if has_capability(self._engine.task, ProcessTask) and settings.steps:
+            settings = replace(settings, steps=count_reference_steps(settings.steps, settings.validation_examples))
+
+        if self._sample_size is None:
+            return self._train_on_shard(model, shard, settings, whole_round, seed)
+        sample = sample_evenly(shard, min(self._sample_size, REFERENCE_EXAMPLES), seed)
+        return self._train_once(model, sample, settings, seed)
 
     def _train_on_shard(
         self, model: Vector, shard: Examples, settings: TrainSettings, whole_round: TrainSettings, seed: int
@@ -283,10 +322,17 @@ def find_directions(engine: LearningEngine, duty: Assess, references: References
     """Return the directions with which the updates of a pass are compared.
 
     The first is the reference: the sum of the directions in which the validator's own training moves the parent model
-    and the round's model (``built``). The second is the chain's last step, if there is one.
+    and the round's model (``built``). The second is the reference without the public directions. It is missing if
+    the validator does not know them all.
     """
     scoring = duty.scoring
     parent = engine.get_model(duty.parent.model)
+
+    # The sketches come first, so that the vectors from which they are made are not in memory with the reference.
+    public_sketches = references.public.list_steps(duty)
+    if public_sketches is not None:
+        public_sketches += references.list_common_sketches(duty.parent.model, parent, duty.parent.height, duty.training)
+        public_sketches += references.list_common_sketches(built.result.model, built.model, scoring.height, duty.training)
 
     # Both directions are needed. Training from the parent alone cannot show that an update overshoots. Training from
     # the round's model alone would let attackers choose where it starts: they can reverse the first step of a network,
@@ -297,32 +343,30 @@ def find_directions(engine: LearningEngine, duty: Assess, references: References
     release(direction_at_parent)
     release(direction_at_new_model)
 
-    last_step = _get_last_step(engine, duty)
-    return [reference] if last_step is None else [reference, last_step]
+    if public_sketches is None:
+        return [reference]
+    return [reference, references.public.remove(reference, public_sketches)]
 
 
 def _score_updates(
     engine: LearningEngine, duty: Assess, directions: list[Vector], cosines: Float64s | None
 ) -> tuple[tuple[int, ...], tuple[int, ...]]:
-    """Return the score and the novelty of each update of a pass, in 1e-6.
+    """Return the score of each update of a pass, and its novelty if the validator knows it, in 1e-6.
 
-    For an update u, the reference r and the chain's last step s, the score is cos(u, r), and the novelty is
-    cos(u, r) - cos(r, s) * cos(u, s). Without a last step, the novelty is the score. ``cosines`` has one row for each
-    update and one column for each direction; if it is None, it is computed here.
+    For an update u, the reference r and its part n without the public directions, the score is u.r / (|u| |r|), and
+    the novelty is u.n / (|u| |r|). ``cosines`` has one row for each update and one column for each direction; if it is
+    None, it is computed here.
     """
     with np.errstate(all="ignore"):
         if cosines is None:
             cosines = engine.compute_cosines(duty.scoring.scored_headers, directions)
-        scores = cosines[:, 0]
+        scores = tuple(map(_encode_cosine, cosines[:, 0].tolist()))
+        if len(directions) == 1:
+            return scores, ()
 
-        # An update's novelty is its score without the part that it earns by repeating the chain's last step.
-        novelties = scores
-        if len(directions) > 1:
-            reference, last_step = directions
-            alignment = np.dot(reference, last_step) / (np.linalg.norm(reference) * np.linalg.norm(last_step))
-            novelties = scores - np.nan_to_num(alignment) * cosines[:, 1]
-
-    return tuple(map(_encode_cosine, scores.tolist())), tuple(map(_encode_cosine, novelties.tolist()))
+        reference, new_part = directions
+        novelties = cosines[:, 1] * np.linalg.norm(new_part) / np.linalg.norm(reference)
+    return scores, tuple(map(_encode_cosine, novelties.tolist()))
 
 
 def train_briefly(task: Task, model: Vector, shard: Examples, settings: TrainSettings, seed: int) -> Vector:
@@ -357,15 +401,6 @@ def train_briefly(task: Task, model: Vector, shard: Examples, settings: TrainSet
     changes = (train_many(task, [model], [part], settings, [seed])[0].vector - model for part in parts)
     with np.errstate(all="ignore"):
         return sum(changes, start=next(changes))
-
-
-def _get_last_step(engine: LearningEngine, duty: Assess) -> Vector | None:
-    """Return the last change of the chain's trained parameters, or None if there is none."""
-    # A validator that has just started may not get the older model from any peer. The round must not wait for it.
-    with suppress(NotFoundError, TransientError, DataError):
-        if duty.previous_model is not None:
-            return engine.get_step(duty.previous_model, duty.parent.model)
-    return None
 
 
 def _encode_cosine(cosine: float) -> int:

@@ -150,6 +150,8 @@ ENTRIES_BYTES = 32 * 1024 * 1024
 """This much of a round's sparse updates stays decoded for other validators and passes: 40 million coordinates."""
 READABLE_BYTES = 128 * 1024 * 1024
 """At most this much of decrypted updates stays in memory. Each is read to check, to add and to score it."""
+COMMON_DIRECTIONS_BYTES = 8 * 1024 * 1024
+"""Validators in one process share their training on the common examples, unless the model is larger than this."""
 KNOWN_FAULTS = 1 << 16
 """The faults of this many updates are remembered, which is more than a round can have."""
 
@@ -197,6 +199,7 @@ class LearningEngine:
     Attributes:
         coding: How the chain's updates are computed and encoded.
         assessing: A validator enters this context manager for each pass of joint scoring.
+        common_directions: A cache for how training on the common examples moves the models of a round.
     """
 
     def __init__(
@@ -229,7 +232,7 @@ class LearningEngine:
         state_bytes = min(cache_bytes, OPTIMIZER_STATE_BYTES)
         self._certified = ByteBoundedMemo[Vector](cache_bytes // 4, _get_nbytes, minimum=1)
         self._optimizer_state = ByteBoundedMemo[Vector](state_bytes, _get_nbytes, minimum=0)
-        self._last_step = ByteBoundedMemo[Vector](state_bytes, _get_nbytes, minimum=0)
+        self.common_directions = ByteBoundedMemo[Vector](COMMON_DIRECTIONS_BYTES, _get_nbytes, minimum=0)
 
         # Caches of single updates, by update id.
         self._readable = ByteBoundedMemo[_Readable](
@@ -261,16 +264,17 @@ class LearningEngine:
         Raises:
             NotFoundError: If it is not stored.
         """
-        return self._certified.get(digest, lambda: self._load_model(digest))
+        return self._certified.get(digest, lambda: self.load_model(digest))
 
-    def _load_model(self, digest: bytes) -> Vector:
+    def load_model(self, digest: bytes) -> Vector:
+        """Return a stored vector like ``get_model``, but leave the cache to the models that are used again."""
         model = self._models.get(digest)
         if model is None:
             raise NotFoundError(f"Model {digest.hex()[:12]} is not stored here; nodes keep only the newest models.")
         return model
 
     def _load_optimizer_vector(self, digest: bytes) -> Vector:
-        return self._optimizer_state.get(digest, lambda: self._load_model(digest))
+        return self._optimizer_state.get(digest, lambda: self.load_model(digest))
 
     def train_updates(self, model: bytes, trainings: Sequence[Training]) -> tuple[Vector, list[TrainedUpdate]]:
         """Return the certified model with the digest ``model``, and the results of ``trainings`` that start from it.
@@ -329,21 +333,6 @@ class LearningEngine:
         """Return an update's objective fault, without building a candidate; otherwise like ``check`` (ROUND-8)."""
         read = partial(self._read_update, update, header, recipients)
         return self._faults.get(update, lambda: self._updates.check(header, None, read).fault)
-
-    def get_step(self, before: bytes, after: bytes) -> Vector:
-        """Return how the trained parameters differ between the certified models with these two digests.
-
-        Raises:
-            NotFoundError: If one of them is not stored.
-        """
-        trained = self.coding.layout.trained
-
-        def compute() -> Vector:
-            newer_model = self.get_model(after)
-            with np.errstate(over="ignore"):
-                return newer_model[:trained] - self._load_model(before)[:trained]
-
-        return self._last_step.get(before + after, compute)
 
     def compute_cosines(self, headers: Sequence[UpdateHeader], directions: Sequence[Vector]) -> Float64s:
         """Return the cosine of each accepted update with each direction, or 0 if one of the two has no length.
@@ -438,7 +427,7 @@ class LearningEngine:
     def _aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         """Do the work of ``aggregate``, without its cache: build the round's model, store it, and refill the caches."""
         # Scoring is over, so what it has cached is freed first.
-        self._last_step.clear()
+        self.common_directions.clear()
         self._entries.clear()
         self._rows.clear()
 

@@ -130,7 +130,7 @@ class Retention:
         if self._serves_trainers:
             oldest_base = find_oldest_open_base(state.params, state.core.trainers.values(), height)
 
-        # The model before the oldest base stays too, because scoring computes the chain's last step from the two.
+        # The model before the oldest base stays too, because a validator that missed a round still sketches it.
         recent_models = {
             block_height: model
             for block_height, model in self._models.items()

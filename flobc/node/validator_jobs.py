@@ -18,6 +18,7 @@ from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.learning.task_api.validation_budget import get_sample_size, sample_evenly
 from flobc.node.joint_score_measurement import References, assess, find_directions
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_metric, to_micros
+from flobc.node.novelty import PublicDirections
 from flobc.node.plugin_calls import build_train
 from flobc.node.seeds import derive_seed
 from flobc.protocol.blocks import Header
@@ -42,6 +43,7 @@ class LocalScorer:
     Args:
         engine: Decodes, evaluates and aggregates. All validators of a run in one process share it.
         shard: This validator's private examples. With a large model, it scores on a sample of them.
+        public: This validator's sketches of the chain's models, for the novelties.
         common_examples: The chain's common examples, or None. They serve only the references.
 
     Attributes:
@@ -51,13 +53,19 @@ class LocalScorer:
     max_jobs = 1 << 30
     batch_size = 1
 
-    def __init__(self, engine: LearningEngine, shard: Examples, common_examples: CommonExamples | None = None) -> None:
+    def __init__(
+        self,
+        engine: LearningEngine,
+        shard: Examples,
+        public: PublicDirections,
+        common_examples: CommonExamples | None = None,
+    ) -> None:
         self._engine = engine
         self._whole_shard = shard
         self._shard = sample_evenly(shard, get_sample_size(engine.genesis))
         if len(self._shard) < len(shard):
             logger.info("A validator scores on a sample of %d of its %d examples.", len(self._shard), len(shard))
-        self._references = References(engine, shard, self._shard, common_examples)
+        self._references = References(engine, shard, self._shard, public, common_examples)
         self.refusal = self._references.data.refusal
 
         self._early_results: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
@@ -139,8 +147,8 @@ class LocalScorer:
         scores = self._engine.score_by_plugin(
             duty.scoring.params, duty.scoring.body, duty.parent, examples=shard, evaluate=evaluate, train=train
         )
-        # A plug-in gives only scores, so both losses and all novelties are 0.
-        return Measurement(parent=0, model=0, scores=scores, novelties=(0,) * len(scores))
+        # A plug-in gives only scores, so both losses are 0.
+        return Measurement(parent=0, model=0, scores=scores)
 
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
         """Return a vote for each update, or None if its payload or its base is not available."""

@@ -27,6 +27,7 @@ from flobc.node.batched_training import BatchedTraining
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.light_follower import LightFollower
 from flobc.node.model_download import ModelUpdater
+from flobc.node.novelty import PublicDirections
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.peer_fetching import FetchedModels
 from flobc.node.trainer import TrainerContext, TrainerSpec
@@ -238,6 +239,7 @@ class ServiceSimulation:
         engine = LearningEngine(
             self.task, self.genesis, models, payloads.get, reader=reader, steps=self._validator_steps[index]
         )
+        public = PublicDirections(engine, MemoryModels(), identity)
 
         topics = self.open_topics()
         snapshots = Snapshots(self.directory / f"snapshot-{index}", loop)
@@ -247,7 +249,7 @@ class ServiceSimulation:
         return ServiceParts(
             chain=self.chain,
             identity=identity,
-            scorer=LocalScorer(engine, self.shards.validators[index], self.shards.common_examples),
+            scorer=LocalScorer(engine, self.shards.validators[index], public, self.shards.common_examples),
             payloads=payloads,
             seals=self.validator_seals[index],
             caches=engine,

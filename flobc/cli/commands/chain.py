@@ -252,7 +252,7 @@ def contribution(
         statement = read_statement(reader, first, last, progress)
         annotations = read_annotations(reader, location.path)
 
-    if statement.missing and console.json:
+    if (statement.missing or statement.unmeasured) and console.json:
         console.warn(describe_range(statement))
     rows = [list_cells(entry, annotations.get_name(entry.trainer)) for entry in statement.contributions]
     heading = f"Chain {statement.chain.hex()}\n{describe_range(statement)}"

@@ -113,10 +113,12 @@ def apply_assessment(state: ChainState, assessment: Assessment) -> ChainState:
 
 
 def _validate_measurement(measurement: Measurement, num_scored: int, max_score: int) -> None:
-    """Check that a measurement has finite losses, and a score and a novelty within the range for each update."""
+    """Check that a measurement has finite losses, a score for each update, and a novelty for each or for none."""
     counts = (len(measurement.scores), len(measurement.novelties))
-    if counts != (num_scored, num_scored):
-        raise RemoteProtocolError("JOINT-4", expected=f"{num_scored} scores and as many novelties", actual=str(counts))
+    if counts not in ((num_scored, num_scored), (num_scored, 0)):
+        raise RemoteProtocolError(
+            "JOINT-4", expected=f"{num_scored} scores, and as many novelties or none", actual=str(counts)
+        )
     if max(map(abs, measurement.scores + measurement.novelties), default=0) > max_score:
         raise RemoteProtocolError(
             "JOINT-4", expected=f"scores and novelties within +-{max_score}", actual="a larger one"

@@ -396,7 +396,8 @@ class _FalseScorer(DelegatingScorer):
                 for value, false_score in zip(true_values, false_scores, strict=True)
             )
 
-        return replace(measurement, scores=falsify(measurement.scores), novelties=falsify(measurement.novelties))
+        novelties = falsify(measurement.novelties) if measurement.novelties else ()
+        return replace(measurement, scores=falsify(measurement.scores), novelties=novelties)
 
 
 VALIDATOR_ATTACKS: dict[str, type[ValidatorAttack]] = {

@@ -35,6 +35,7 @@ from flobc.learning.task_api.task import Task
 from flobc.node.chain_followers import Environment, SharedLog
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.mapped_vectors import move_to_file, release
+from flobc.node.novelty import PublicDirections
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.payload_transfer import is_genuine
 from flobc.node.retention import Retention
@@ -177,6 +178,7 @@ class SimulationEngine:
         self._trainers = self._build_trainers()
         self._nodes: Sequence[ValidatorNode] = ()
         self._scorers: list[LocalScorer] = []
+        self._open_sketches = functools.cache(stores.open_sketches)  # they last if a validator restarts
         self.refusals: dict[int, str] = {}
 
         # The payloads that trainers in this process have signed, by update id. They need no check of the signature.
@@ -383,7 +385,8 @@ class SimulationEngine:
     def _build_scorer(self, kind: type[LocalScorer], index: int) -> LocalScorer:
         """Return the scorer of a validator, and note if it refuses the common examples."""
         deps = self._deps
-        scorer = kind(self._engine, deps.shards.validators[index], deps.shards.common_examples)
+        public = PublicDirections(self._engine, self._open_sketches(index), deps.prepared.validators[index])
+        scorer = kind(self._engine, deps.shards.validators[index], public, deps.shards.common_examples)
         if scorer.refusal:
             name = deps.prepared.names[deps.prepared.validators[index].public_key]
             self.refusals[index] = f"{name} {describe_unused(scorer.refusal)}"

@@ -38,6 +38,7 @@ from flobc.learning.task_api.triggers import Probe, build_probes, measure_trigge
 from flobc.learning.tasks.registry import get_agreed_task
 from flobc.learning.user_code.plugins import allow_rules, require_rules
 from flobc.node.learning_engine import LearningEngine
+from flobc.node.novelty import PublicDirections
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.peer_fetching import FetchedModels, get_payload
 from flobc.node.validator_jobs import LocalScorer
@@ -134,7 +135,8 @@ def _load_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker
     warm_up_validator(genesis)
 
     common_examples, problem = load_common_examples(genesis, settings.genesis.with_name(FILE_NAME))
-    scorer = LocalScorer(engine, shard, common_examples)
+    public = PublicDirections(engine, FileModels(settings.data / "sketches"), load_key_file(settings.key))
+    scorer = LocalScorer(engine, shard, public, common_examples)
 
     return ScoringWorker(
         engine=engine,

@@ -343,7 +343,7 @@ def open_stores(settings: ValidatorSettings, genesis: Genesis) -> ValidatorStore
     Raises:
         UsageError: If FLOBC_INITIAL_MODEL does not have the first model.
     """
-    for name in ("payloads", "models", "steps", "seals", "reading", "secrets"):
+    for name in ("payloads", "models", "steps", "sketches", "seals", "reading", "secrets"):
         (settings.data / name).mkdir(exist_ok=True)
         remove_unfinished(settings.data / name)
 

@@ -7,6 +7,7 @@ from flobc.adapters.memory_stores import MemoryModels
 from flobc.learning.tasks import get_task
 from flobc.node import validator_jobs as scoring
 from flobc.node.learning_engine import LearningEngine
+from flobc.node.novelty import PublicDirections
 from flobc.node.validator_jobs import LocalScorer
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
@@ -22,7 +23,8 @@ def test_evaluations_of_updates_that_never_arrive_do_not_fill_the_memory(monkeyp
     task = get_task(settings.task)
     prepared = prepare_chain(settings, task)
     engine = LearningEngine(task, prepared.genesis, MemoryModels(), lambda _: None)
-    scorer = LocalScorer(engine, build_shards(settings, task).validators[0])
+    public = PublicDirections(engine, MemoryModels(), prepared.validators[0])
+    scorer = LocalScorer(engine, build_shards(settings, task).validators[0], public)
     for number in range(5):
         scorer.evaluate_ahead(digest(number), prepared.initial_model)
     assert [*scorer._early_results] == [digest(3), digest(4)]

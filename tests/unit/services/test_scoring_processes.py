@@ -19,6 +19,7 @@ from flobc.errors import NotFoundError, TransientError, UsageError
 from flobc.learning.task_api.common_examples import FILE_NAME, build_common_examples, encode_common_examples
 from flobc.learning.tasks import get_task
 from flobc.node.learning_engine import LearningEngine
+from flobc.node.novelty import PublicDirections
 from flobc.node.payload_encryption import build_context, encrypt_chunks
 from flobc.node.validator_jobs import LocalScorer
 from flobc.ports.stores import Payload
@@ -64,7 +65,8 @@ def test_a_worker_finds_what_this_process_finds_and_a_killed_one_is_replaced(
     processes: ScoringProcesses, tmp_path: Path
 ) -> None:
     engine = LearningEngine(TASK, PREPARED.genesis, FileModels(tmp_path / "models"), lambda _: None)
-    expected = LocalScorer(engine, build_shards(RUN, TASK).validators[1]).evaluate(DUTY)
+    public = PublicDirections(engine, FileModels(tmp_path / "sketches"), PREPARED.validators[1])
+    expected = LocalScorer(engine, build_shards(RUN, TASK).validators[1], public).evaluate(DUTY)
     processes.prepare()
     assert processes.evaluate(DUTY) == expected
     for worker in map(psutil.Process, processes.list_workers()):

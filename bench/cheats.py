@@ -1,0 +1,157 @@
+"""Measure what cheats and saboteurs earn in the contribution statement, as a multiple of an honest trainer's reward.
+
+One of six trainers follows each strategy in turn. The row ``honest`` shows what the same trainer earns honestly. A cheat
+without data sends its vector with the length of an honest update, because it would earn less with any other.
+"""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import statistics
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import numpy as np
+
+from flobc import Attack, AttackContext, OmniscientAttack, run
+from flobc.chain.machine_info import describe_machine
+from flobc.learning.task_api.task import Vector
+
+STRATEGIES = {
+    "honest": "scaling:factor=1",
+    "zeros": "zero",
+    "noise": "bench.cheats:Public:formula=noise",
+    "last-step": "bench.cheats:Public:formula=last",
+    "difference-of-steps": "bench.cheats:Public:formula=difference",
+    "extrapolation": "bench.cheats:Public:formula=extrapolation",
+    "reversed-fifth-step": "bench.cheats:Public:formula=fifth",
+    "reversed-tenth-step": "bench.cheats:Public:formula=tenth",
+    "all-steps": "bench.cheats:Public:formula=all",
+    "scaled-weights": "bench.cheats:Public:formula=weights",
+    "reversed-signs": "bench.cheats:Public:formula=signs",
+    "replay": "bench.cheats:Replay",
+    "common-examples": "bench.cheats:Common",
+    "common-examples-longer": "bench.cheats:Common:steps=24",
+    "common-examples-shorter": "bench.cheats:Common:steps=2",
+    "times-2": "scaling:factor=2",
+    "times-3": "scaling:factor=3",
+    "times-10": "scaling:factor=10",
+    "times-0.01": "scaling:factor=0.01",
+    "sign-flip": "sign_flip",
+    "label-flip": "label_flip",
+    "sign-flip-every-third": "bench.cheats:OnOff:period=3",
+    "sign-flip-every-eighth": "bench.cheats:OnOff:period=8",
+}
+
+
+def match_length(vector: Vector, honest_update: Vector) -> Vector:
+    """Return ``vector`` with the length of an honest update, or zeros."""
+    return vector * (np.linalg.norm(honest_update) / (np.linalg.norm(vector) or 1))
+
+
+@dataclass
+class Public(Attack):
+    """Computes its update from the chain's models."""
+
+    formula: str = "last"
+    models: list[Vector] = field(default_factory=list, init=False)
+
+    def poison_update(self, context: AttackContext) -> Vector:
+        self.models.append(context.model.copy())
+        steps = np.diff(([self.models[0]] * 10 + self.models)[-11:], axis=0)
+
+        vectors = {
+            "noise": context.rng.standard_normal(len(context.model), np.float32),
+            "last": steps[-1],
+            "difference": steps[-1] - steps[-2],
+            "extrapolation": 2 * steps[-1] - steps[-2],
+            "fifth": -steps[-5],
+            "tenth": -steps[-10],
+            "all": context.model - self.models[0],
+            "weights": context.model,
+            "signs": -np.sign(steps[-1]),
+        }
+        return match_length(vectors[self.formula], context.delta)
+
+
+@dataclass
+class Replay(OmniscientAttack):
+    """Sends an update that another trainer sent in the round before. This needs a chain without encryption."""
+
+    updates: list[Vector] = field(default_factory=list, init=False)
+
+    def poison_update(self, context: AttackContext) -> Vector:
+        self.updates.append(context.vectors[context.rng.integers(len(context.vectors))].copy())
+        if len(self.updates) == 1:
+            return np.zeros_like(context.delta)
+        return match_length(self.updates[-2], context.delta)
+
+
+@dataclass
+class Common(Attack):
+    """Trains on the common examples, with the chain's settings or another number of steps."""
+
+    steps: int = 0
+
+    def poison_update(self, context: AttackContext) -> Vector:
+        update = context.train(context.model, context.common_examples, steps=self.steps or context.settings.steps)
+        return match_length(update - context.model, context.delta)
+
+
+@dataclass
+class OnOff(Attack):
+    """Reverses its update in one round of each ``period``."""
+
+    period: int = 3
+
+    def poison_update(self, context: AttackContext) -> Vector:
+        return context.delta if context.round % self.period else -context.delta
+
+
+def measure(options: argparse.Namespace, attack: str, partition: str, seed: int) -> tuple[float, float]:
+    """Return the reward of a trainer with this attack and of the poorest honest one, in honest trainers' mean rewards."""
+    folder = {} if options.data_dir is None else {"data_dir": str(options.data_dir)}
+    result = run(
+        task="fashion-mnist:small",
+        attack=f"{attack}@[0]",
+        trainers=6,
+        validators=4,
+        partition=partition,
+        rounds=options.rounds,
+        steps=8,
+        batch_size=32,
+        seed=seed,
+        workers=1,
+        encryption=False,
+        **folder,
+    )
+
+    rewards = {row["trainer"]: row["contribution"] for row in result.contribution}
+    own_reward = rewards.pop(0)
+    mean_reward = statistics.fmean(rewards.values())
+    return own_reward / mean_reward, min(rewards.values()) / mean_reward
+
+
+def main() -> None:
+    """Print one line for each way to divide the data and each strategy, with one number for each seed."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--only", nargs="+", choices=STRATEGIES, default=list(STRATEGIES), help="the strategies")
+    parser.add_argument("--partitions", nargs="+", default=["iid", "dirichlet:0.5"])
+    parser.add_argument("--rounds", type=int, default=16)
+    parser.add_argument("--seeds", type=int, nargs="+", default=[1001, 1002])
+    parser.add_argument("--data-dir", type=Path, help="the folder that contains Fashion-MNIST")
+    options = parser.parse_args()
+
+    logging.disable(logging.WARNING)  # most of these runs end with a notice about the cheat
+    print(describe_machine(), flush=True)
+    for partition in options.partitions:
+        for name in options.only:
+            results = [measure(options, STRATEGIES[name], partition, seed) for seed in options.seeds]
+            rewards = ", ".join(f"{own:.2f}" for own, _ in results)
+            poorest = ", ".join(f"{lowest:.2f}" for _, lowest in results)
+            print(f"{partition}, {name}: {rewards} (the poorest honest trainer: {poorest})", flush=True)
+
+
+if __name__ == "__main__":
+    main()
