@@ -1,7 +1,7 @@
 """Measure what cheats and saboteurs earn in the contribution statement, as a multiple of an honest trainer's reward.
 
-One of six trainers follows each strategy in turn. The row ``honest`` shows what the same trainer earns honestly. A cheat
-without data sends its vector with the length of an honest update, because it would earn less with any other.
+One of six trainers follows each strategy in turn. The row ``honest`` shows what the same trainer earns honestly. A
+cheat without data sends its vector with the length of an honest update, because no other length would earn more.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ class OnOff(Attack):
 
 
 def measure(options: argparse.Namespace, attack: str, partition: str, seed: int) -> tuple[float, float]:
-    """Return the reward of a trainer with this attack and of the poorest honest one, in honest trainers' mean rewards."""
+    """Return the rewards of a trainer with this attack and of the poorest honest one, divided by the honest mean."""
     folder = {} if options.data_dir is None else {"data_dir": str(options.data_dir)}
     result = run(
         task="fashion-mnist:small",

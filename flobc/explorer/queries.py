@@ -183,6 +183,11 @@ class Queries:
         """Return a trainer's newest trust, or None."""
         return self._index.select_one("SELECT * FROM trust WHERE trainer = ? ORDER BY height DESC LIMIT 1", trainer)
 
+    def read_trust_shares(self, height: int) -> dict[bytes, float]:
+        """Return each trainer's share of trust after a block. It is empty if that state is not known."""
+        rows = self._index.select("SELECT trainer, share FROM trust WHERE height = ?", height)
+        return {row["trainer"]: row["share"] for row in rows}
+
     def read_trust_curve(self, trainer: bytes) -> Sequence[Row]:
         """Return a trainer's share of trust by height, with at most ``MAX_POINTS`` points."""
         return self._select_thinned(

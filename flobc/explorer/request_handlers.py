@@ -15,7 +15,7 @@ from starlette.responses import HTMLResponse, JSONResponse, RedirectResponse, Re
 
 from flobc.analysis.absences import compute_attendance
 from flobc.analysis.contribution import find_obstacle
-from flobc.analysis.contribution_statement import MEANING, TITLES, choose_extremes, describe_range, list_cells
+from flobc.analysis.contribution_statement import MEANING, choose_extremes, describe_range, list_cells
 from flobc.chain.influence_bounds import describe_influence
 from flobc.chain.update_readers import describe_readers
 from flobc.config.process_names import list_process_names
@@ -299,7 +299,7 @@ class Pages:
         )
 
     async def contribution(self, request: Request) -> Response:
-        """The contribution statement for a range of blocks; by default, for as many of the newest as a page can sum."""
+        """Contribution and trust for a range of blocks; by default, for as many of the newest as a page can sum."""
         obstacle = find_obstacle(self._explorer.configuration.params)
         if obstacle is not None:
             return self._render_page("contribution.html", obstacle=obstacle)
@@ -329,7 +329,7 @@ class Pages:
             is_shortened=first_summed > first,
             meaning=MEANING,
             covered=describe_range(statement),
-            titles=TITLES,
+            trust_shares=self._queries.read_trust_shares(last),
             rows=[(contribution, list_cells(contribution, "")) for contribution in statement.contributions],
             chart=draw_bars("Contribution by trainer", "fall of the validators' loss", bars),
         )

@@ -4,6 +4,7 @@ Theory of operation: the validator evaluates the model that the block would get.
 briefly on its own shard. The sum of the two directions in which they move is the *reference*. An update's score is its
 cosine with the reference: positive if the validator's training does what the update did, and negative if it undoes it.
 For this training only, common examples fill the classes that the shard lacks (:mod:`flobc.node.reference_data`).
+An update's novelty is its score without what is public in the reference (:mod:`flobc.node.novelty`).
 
 The parent is the last round's model. So a pass costs one evaluation and one short training, or two with Adam, however
 many trainers there are. Each update adds only a dot product. A task needs no gradients: only ``train`` is called.
@@ -332,7 +333,9 @@ def find_directions(engine: LearningEngine, duty: Assess, references: References
     public_sketches = references.public.list_steps(duty)
     if public_sketches is not None:
         public_sketches += references.list_common_sketches(duty.parent.model, parent, duty.parent.height, duty.training)
-        public_sketches += references.list_common_sketches(built.result.model, built.model, scoring.height, duty.training)
+        public_sketches += references.list_common_sketches(
+            built.result.model, built.model, scoring.height, duty.training
+        )
 
     # Both directions are needed. Training from the parent alone cannot show that an update overshoots. Training from
     # the round's model alone would let attackers choose where it starts: they can reverse the first step of a network,

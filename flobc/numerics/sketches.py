@@ -27,7 +27,7 @@ _RIDGE = 1e-9
 
 @dataclass(frozen=True)
 class _Fold:
-    """Where one tensor lies in a vector and in a sketch, and the sign of each of its rows. The last row may be empty."""
+    """Where a tensor lies in a vector and in a sketch, and the signs of its rows. The last row may be empty."""
 
     in_vector: slice
     in_sketch: slice

@@ -68,7 +68,7 @@ def test_the_measurements_in_a_block_are_those_that_the_spec_names(codec: str, r
     simulation.run()
     genesis, block = simulation.prepared.genesis, simulation.get_block(2)
     parent, model = (simulation.stores.models.get(simulation.get_block(at).header.model) for at in (1, 2))
-    last_step = parent - simulation.prepared.initial_model
+    public = np.column_stack([parent, simulation.prepared.initial_model])
     engine = UpdateEngine(genesis, PayloadReader(genesis, ()))
     payloads = [engine.read(simulation.stores.payloads.get(item.update)) for item in block.body.decisions]
     coding = (engine.layout, engine.steps.codec, genesis.model.chunk_size)
@@ -86,7 +86,9 @@ def test_the_measurements_in_a_block_are_those_that_the_spec_names(codec: str, r
         assert [to_float(own.parent), to_float(own.model), to_float(own.constant)] == pytest.approx(losses)
         reference = train(parent, 1, shard) + train(model, 2, shard)
         assert own.scores == pytest.approx([1e6 * cosine(update, reference) for update in updates], abs=100)
-        new = reference - last_step * (reference @ last_step) / (last_step @ last_step)
+        new = reference.copy()
+        for tensor in (slice(0, 6), slice(6, 9)):
+            new[tensor] -= public[tensor] @ np.linalg.lstsq(public[tensor], reference[tensor])[0]
         share = np.linalg.norm(new) / np.linalg.norm(reference)
         assert own.novelties == pytest.approx([1e6 * share * cosine(update, new) for update in updates], abs=100)
 
@@ -240,7 +242,7 @@ def test_a_round_does_not_wait_for_the_model_before_its_parent(
 
 @pytest.mark.slow
 def test_a_resumed_run_equals_an_uninterrupted_one_and_a_replay_has_no_novelty(tmp_path: Path) -> None:
-    """JOINT-3: novelties need the model before the parent, which a resumed run must still have."""
+    """JOINT-3: novelties need the sketches of the last models, which a resumed run must still have."""
     options = {"task": "digits:mlp", "trainers": 5, "epochs": 1, "attack": "free_rider:std=0@0.2", "workers": 1}
     straight = flobc.run(**options, rounds=5)
     for rounds in (3, 4, 5):

@@ -15,6 +15,8 @@ from flobc.chain.readers import open_chain
 from flobc.explorer import contributions_and_notices
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
+from flobc.protocol.consensus.state_machine import fold_log
+from flobc.protocol.trust_policies import compute_trust_shares
 from tests.support.browser import list_serious_findings, open_browser, open_page
 from tests.support.waiting import wait_until
 
@@ -61,6 +63,18 @@ def test_the_page_has_the_statement_of_the_range(result: RunResult, address: str
     assert shown == [(row["key"], f"{row['contribution']:.4g}") for row in result.compute_contribution(2, 4)]
     for query in ("from=4&to=2", "to=99", "from=x"):
         assert httpx.get(f"{address}/contribution?{query}").status_code == 404
+
+
+@pytest.mark.parametrize("last", [1, ROUNDS])
+def test_the_page_has_the_trust_after_the_range_beside_it(result: RunResult, address: str, last: int) -> None:
+    text = httpx.get(f"{address}/contribution?to={last}").text
+    shown = re.findall(r'href="/trainers/(\w+)".*\n<td class="n">([\d.]+) %', text)
+
+    reader = result.open_chain()
+    state = next(step.after for step in fold_log(reader.begin(), reader.records()) if step.after.height == last)
+    shares = compute_trust_shares(state.params.trust, state.core.trust)
+    expected = {key.hex(): 100 * share for key, share in shares.items()}
+    assert {key: float(share) for key, share in shown} == pytest.approx(expected, abs=0.051)
 
 
 def test_a_page_says_that_it_sums_only_the_newest_blocks(address: str, monkeypatch: pytest.MonkeyPatch) -> None:

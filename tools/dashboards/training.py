@@ -68,8 +68,25 @@ LEARNING = Row(
         width=HALF,
     ),
 )
-CONTRIBUTION = Row(
-    "Contributions",
+REWARD_AND_PENALTY = Row(
+    "Reward and penalty",
+    Panel(
+        "Contribution by trainer",
+        "The reward: each trainer's part of the fall of the loss in the last 50 blocks. Near 0 after convergence. "
+        "Harm or unusual data makes it negative.",
+        Query(f"avg by (namespace, release, trainer) ({pick('flobc_trainer_contribution')})", "{{trainer}}"),
+        width=HALF,
+    ),
+    Panel(
+        "Trust by trainer",
+        "The penalty: each trainer's share of all trust. Normally equal. A trainer that does harm loses its share.",
+        Query(chain_state(pick("flobc_trainer_trust_share_ratio"), "trainer"), "{{trainer}}"),
+        unit="percentunit",
+        width=HALF,
+    ),
+)
+UPDATES = Row(
+    "Updates",
     Panel(
         "Updates by outcome",
         "Normally mostly accepted. Superseded: valid, but the trainer had a newer update in the round. Late: no "
@@ -109,11 +126,6 @@ CONTRIBUTION = Row(
         kind="stack",
     ),
     Panel(
-        "Contribution by trainer",
-        "Each trainer's part of the fall of the loss in the last 50 blocks. Unusual data can make it negative.",
-        Query(f"avg by (namespace, release, trainer) ({pick('flobc_trainer_contribution')})", "{{trainer}}"),
-    ),
-    Panel(
         "Epsilon spent by trainer",
         "Only with differential privacy. Grows with every update. A trainer stops when its budget is spent.",
         Query(chain_state(pick("flobc_trainer_epsilon"), "trainer"), "{{trainer}}"),
@@ -122,12 +134,14 @@ CONTRIBUTION = Row(
         "Clipped values",
         "Only with secure aggregation. Values per second that were too large for their range; it adapts in a round.",
         Query(f"sum by ({CHAIN}) ({rate('flobc_clipped_values_total')})", "{{release}}"),
+        width=HALF,
     ),
     Panel(
         "Trainers",
         "Rounds wait for active trainers. Absent ones are shown by cause; flobc status names them.",
         Query(chain_state(pick("flobc_trainers"), "standing"), "{{standing}}"),
         Query(chain_state(pick("flobc_trainers_absent"), "cause"), "absent: {{cause}}"),
+        width=HALF,
     ),
 )
 NOTICES = Row(
@@ -186,5 +200,5 @@ DASHBOARD = Dashboard(
     "flobc-training",
     "FLoBC: training story",
     "Whether the model improves, and which trainers contribute to it.",
-    (LEARNING, CONTRIBUTION, NOTICES, TRUST),
+    (LEARNING, REWARD_AND_PENALTY, UPDATES, NOTICES, TRUST),
 )

@@ -18,7 +18,7 @@ from flobc.analysis.contribution import ContributionTotals, estimate_block
 from flobc.analysis.contribution_statement import describe_range, read_statement
 from flobc.cli.main import main
 from flobc.errors import UsageError, VerificationError
-from flobc.protocol.blocks import EMPTY_BODY, Block
+from flobc.protocol.blocks import EMPTY_BODY, Block, Reason
 from flobc.protocol.joint_scoring import encode_loss
 from flobc.protocol.messages import Measurement
 from tests.support.dialogue import Chain, build_joint_params
@@ -75,6 +75,18 @@ def test_the_size_of_a_lie_does_not_move_the_statement(result: RunResult, sign: 
         return lambda own: dataclasses.replace(own, parent=encode_loss(size), novelties=(sign,) * len(own.scores))
 
     assert sum_blocks(result, lie(1e30)) == pytest.approx(sum_blocks(result, lie(1e20)))
+
+
+@pytest.mark.parametrize("favourite", [0, TRAINERS - 1])
+def test_a_liar_moves_no_value_beyond_those_of_honest_validators(result: RunResult, favourite: int) -> None:
+    def lie(own: Measurement) -> Measurement:
+        novelties = tuple(1_000_000 if place == favourite else -1_000_000 for place in range(len(own.scores)))
+        return dataclasses.replace(own, parent=encode_loss(1e6), novelties=novelties)
+
+    accounts = [item for block in result.blocks for item in estimate_block(block)]
+    for trainer, value in sum_blocks(result, lie).items():
+        honest_values = sum(account.values[1:] for key, account in accounts if key == trainer)
+        assert min(honest_values) <= value <= max(honest_values)
 
 
 def test_an_absent_validator_leaves_finite_values(result: RunResult) -> None:
@@ -172,3 +184,48 @@ def test_a_block_shares_the_gain_of_the_step_that_it_took():
 def test_a_round_is_divided_by_novelty_and_a_rise_of_the_loss_is_not():
     assert sum_round({"scores": {0: 0.6}, "model": 0.5}) == pytest.approx([0.3, 0.05, 0.05, 0.05, 0.05])
     assert sum_round({"model": 1.005}) == [0] * 5
+
+
+def estimate_changed(norm_factor: float = 1, score: float = 0.1, **changes: object) -> list[float]:
+    """Return one validator's estimates for a fall of 0.5 and five equal updates, of which the first is changed."""
+    chain = Chain(trainers=5, params=build_joint_params("bsp"))
+    chain.fix_updates()
+    chain.assess(model=0.5)
+    block = chain.commit()
+
+    def change(own: Measurement) -> Measurement:
+        scores = (round(score * 1e6), *own.scores[1:])
+        return dataclasses.replace(own, scores=scores, novelties=(0, *own.novelties[1:]) if score < 0 else scores)
+
+    header, *other_headers = block.body.headers
+    decision, *other_decisions = block.body.decisions
+    body = dataclasses.replace(
+        block.body,
+        headers=(dataclasses.replace(header, norm=round(header.norm * norm_factor)), *other_headers),
+        decisions=(dataclasses.replace(decision, **changes), *other_decisions),
+    )
+    block = change_losses(dataclasses.replace(block, body=body), block.header.validators[0], change)
+    return [float(account.values[0]) for _, account in estimate_block(block)]
+
+
+@pytest.mark.parametrize(("norm_factor", "ratio"), [(2, 1), (10, 1), (0.5, 0.5), (0, 0)])
+def test_a_longer_update_earns_no_more_and_a_shorter_one_less(norm_factor: float, ratio: float) -> None:
+    first, second, *_ = estimate_changed(norm_factor)
+    assert first / second == pytest.approx(ratio, abs=0.01)
+
+
+@pytest.mark.parametrize(
+    ("reason", "score", "value"),
+    [
+        (Reason.LOW_TRUST, -0.1, -0.125),
+        (Reason.LOW_TRUST, -1, -0.5),
+        (Reason.LOW_TRUST, 0.1, 0),
+        (Reason.ACCEPTED, -0.1, 0),
+    ],
+)
+def test_a_distrusted_update_earns_nothing_and_pays_for_harm_that_is_not_new(
+    reason: Reason, score: float, value: float
+) -> None:
+    """No charge exceeds the fall, and an update that the aggregation rule left out is not charged."""
+    values = estimate_changed(score=score, reason=reason, weight=0, share=0)
+    assert values == pytest.approx([value, 0.125, 0.125, 0.125, 0.125])

@@ -149,7 +149,7 @@ NOT_A_NUMBER = 0xFFC00000
             for changes in (
                 {"scores": (0,) * 3},
                 {"scores": (0,) * 5},
-                {"novelties": ()},
+                {"novelties": (0,) * 3},
                 {"scores": (0, 0, 0, 1_000_001)},
                 {"novelties": (0, 0, 0, -1_000_001)},
                 {"parent": INFINITE},

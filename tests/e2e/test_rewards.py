@@ -1,0 +1,61 @@
+"""The contribution statement in whole runs: only work earns, and sabotage is charged."""
+
+from __future__ import annotations
+
+import shutil
+import statistics
+from pathlib import Path
+
+import pytest
+
+import flobc
+from bench.cheats import STRATEGIES
+from flobc.analysis.contribution_statement import describe_range, read_statement
+from tests.support.selection import slow_except
+
+CHAIN = {"task": "digits:mlp", "trainers": 6, "validators": 4, "steps": 8, "workers": 1, "encryption": False}
+TINY_CHAIN = {"task": "examples.numpy_task:task", "trainers": 3, "validators": 4, "workers": 1}
+
+BOUNDS = {
+    "difference-of-steps": (-0.1, 0.1),
+    "common-examples": (-0.5, 0.1),
+    "times-2": (0.7, 1.15),
+    "times-0.01": (0, 0.1),
+    "extrapolation": (-0.1, 0.1),
+    "reversed-fifth-step": (-0.1, 0.1),
+    "scaled-weights": (-0.1, 0.1),
+    "sign-flip": (-10, -0.5),
+}
+
+
+@pytest.mark.parametrize("strategy", slow_except(BOUNDS, "difference-of-steps", "common-examples", "times-2"))
+def test_a_strategy_earns_within_its_bounds(strategy: str) -> None:
+    """JOINT-3: the unit is the mean reward of the honest trainers."""
+    rows = flobc.run(**CHAIN, rounds=8, attack=f"{STRATEGIES[strategy]}@[0]").contribution
+    rewards = {row["trainer"]: row["contribution"] for row in rows}
+    own_reward = rewards.pop(0)
+
+    lowest, highest = BOUNDS[strategy]
+    assert min(rewards.values()) > 0
+    assert lowest < own_reward / statistics.fmean(rewards.values()) < highest
+
+
+@pytest.mark.parametrize(("lost", "unmeasured"), [(0, 0), (1, 0), (2, 9)])
+def test_validators_without_their_sketches_state_no_novelties_and_the_statement_says_so(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, lost: int, unmeasured: int
+) -> None:
+    """JOINT-3, JOINT-4: a validator still has the newest two models, so it needs three more blocks."""
+    flobc.run(**TINY_CHAIN, rounds=5, directory=tmp_path / "run")
+    for validator in range(lost):
+        shutil.rmtree(tmp_path / "run" / "sketches" / str(validator))
+    result = flobc.run(**TINY_CHAIN, rounds=9, directory=tmp_path / "run")
+
+    passes = [block.body.passes[-1] for block in result.blocks]
+    num_silent = [sum(not own.novelties for own in done.measurements.values()) for done in passes]
+    assert num_silent == [0] * 5 + [lost] * 3 + [0]
+    assert caplog.text.count("has missed some of the chain's last 4 steps") == lost
+    assert len(list((tmp_path / "run" / "sketches" / "3").glob("[!.]*"))) == 6
+
+    statement = read_statement(result.open_chain())
+    assert statement.unmeasured == unmeasured
+    assert ("It leaves out 9 updates" in describe_range(statement)) == bool(unmeasured)
