@@ -7,8 +7,9 @@ For this training only, common examples fill the classes that the shard lacks (:
 An update's novelty is its score without what is public in the reference (:mod:`flobc.node.novelty`).
 
 The parent is the last round's model. So a pass costs one evaluation and one short training, or two with Adam, however
-many trainers there are. Each update adds only a dot product. A task needs no gradients: only ``train`` is called.
-With a large model, it is always one training, and both use a sample (:mod:`flobc.learning.task_api.validation_budget`).
+many trainers there are. Common examples add one more. Each update adds only two dot products.
+With a large model, Adam needs no second training, and all use a sample
+(:mod:`flobc.learning.task_api.validation_budget`). A task needs no gradients: only ``train`` is called.
 
 Nothing here has to be exact: validators vote with their results.
 """

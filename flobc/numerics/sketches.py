@@ -18,7 +18,7 @@ import numpy as np
 from flobc.numerics.numba_support import Float32s
 
 SKETCH_SIZE = 1 << 17
-"""A sketch has at most about this many numbers, or half a megabyte. A cosine then errs by about 0.005 (ADR 102)."""
+"""A sketch has at most about this many numbers, or half a megabyte. A cosine then errs by 0.01 to 0.02 (ADR 102)."""
 SEGMENT_SIZE = 64
 """Each tensor's part of a sketch consists of segments of this many numbers: about the weights of one neuron."""
 _RIDGE = 1e-9
