@@ -16,7 +16,8 @@ from pathlib import Path
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import FROM_DATA, NO_COMMON_EXAMPLES
 from flobc.errors import DataError, FlobcError, UsageError, describe_origin
-from flobc.learning.task_api.capabilities import FileReadingTask, PartitionedTask, has_capability
+from flobc.learning.data.task_uri import list_classes
+from flobc.learning.task_api.capabilities import ExplainedTask, FileReadingTask, PartitionedTask, has_capability
 from flobc.learning.task_api.common_examples import (
     CommonExamples,
     build_common_examples,
@@ -51,7 +52,7 @@ def choose_common_examples(
         task: The study's task, which reads the examples.
 
     Raises:
-        UsageError: If the proposer asked for examples that are missing, unreadable, too large, or without classes.
+        UsageError: If the proposer asked for examples that are missing, unreadable, too large, or lack a class.
     """
     if source == NO_COMMON_EXAMPLES:
         return None
@@ -69,6 +70,7 @@ def choose_common_examples(
         )
 
     if common is not None:
+        _require_all_classes(common, task)
         logger.warning(
             "All members, and Kafka's operator, can read the common examples in the proposal: %s. To publish none, "
             "give --common-examples none.",
@@ -130,6 +132,14 @@ def _load_pool(settings: ResolvedSettings, task: Task) -> Examples:
 
 def _build(pool: Examples, settings: ResolvedSettings) -> CommonExamples | None:
     return _require_room(build_common_examples(pool, derive_seed(settings.seed, "common examples")))
+
+
+def _require_all_classes(common: CommonExamples, task: Task) -> None:
+    """Check that no class of a no-code task is missing, because the review would promise too much."""
+    classes = list_classes(task.get_encoding()) if has_capability(task, ExplainedTask) else []
+    missing_classes = [name for number, name in enumerate(classes) if number not in common.classes]
+    if missing_classes:
+        raise UsageError(f"The common examples lack the class {missing_classes[0]!r}; give examples of every class.")
 
 
 def _require_room(common: CommonExamples | None) -> CommonExamples | None:

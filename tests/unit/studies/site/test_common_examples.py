@@ -12,6 +12,7 @@ import pytest
 
 from flobc.cli.main import main
 from flobc.errors import DataError, UsageError
+from flobc.learning.data.task_uri import TaskUri
 from flobc.learning.task_api.common_examples import build_common_examples, encode_common_examples
 from flobc.learning.task_api.task import Examples
 from flobc.studies.site.common_examples import read_common_examples
@@ -21,6 +22,7 @@ from flobc.studies.site.review import describe_tolerance
 from flobc.study_proof.proposals import read_proposal
 from tests.support import studies
 from tests.support.memory_sites import STANDING, memory_sites
+from tests.support.pretrained import write_stripes
 from tests.support.studies import CODE, FEDERATION, GENESIS, NAMES, Sites, sign
 from tests.support.waiting import wait_until
 
@@ -100,6 +102,14 @@ def test_rows_of_a_table_stay_private_unless_the_proposer_says_so(flobc):
         assert words in run(f"study propose risk --common-examples {options} {TERMS}", code=2)
 
 
+def test_invalid_examples_that_lack_a_class():
+    Path("own.csv").write_text(Path("own.csv").read_text() + "\n50,maybe" * 10)
+    with pytest.raises(UsageError, match="lack the class 'maybe'"):
+        propose(
+            TaskUri("patients", label="ill"), Sample(Path("own.csv").absolute()), str(Path("public.csv").absolute())
+        )
+
+
 def propose(task, sample, common_examples=None):
     terms = Terms("risk", "Risk", "patients", 0, common_examples=common_examples)
     return build_proposal(FEDERATION.newest, terms, task, {}, sample)
@@ -160,3 +170,10 @@ def test_invalid_common_examples_promise_no_tolerance():
         with pytest.raises(DataError, match=words):
             read_common_examples(invalid)
         assert "tolerates no lying" in describe_tolerance(invalid, FEDERATION.newest, 4, is_started=True)
+
+
+def test_a_study_of_images_takes_a_public_folder(tmp_path):
+    for name in ("own", "public"):
+        write_stripes(tmp_path / name, 6)
+    proposal = propose(TaskUri("patients"), Sample(tmp_path / "own"), str(tmp_path / "public"))
+    assert read_common_examples(proposal).examples.features.ndim == 4
