@@ -97,7 +97,7 @@ WARNINGS = {
 IMPLIED: Mapping[tuple[str, str | bool], Mapping[str, Any]] = {
     # Scoring alone rejects a long update instead of shortening it. So its limit is loose, or it would reject honest
     # trainers when a model suddenly begins to learn.
-    ("scoring", "alone"): {"scoring": "alone:tolerance=2%", "norm_factor": "1600%", "trust": "flobc_plus"},
+    ("scoring", "alone"): {"scoring": "alone:tolerance=2%", "norm_factor": "1600%"},
     ("scoring", "none"): {"norm_factor": "0%", "trust": "none"},
     ("secure_aggregation", True): {
         "scoring": "none",

@@ -4,16 +4,16 @@ Theory of operation: if the data is non-IID, each update alone can raise the los
 validators look at the model that all updates make together. Each trains it briefly on its own shard, and scores an
 update by how far this training continues it or undoes it. This module answers two questions from those measurements.
 
-- *Which trainers earn their weight?* ``compute_evidence`` has no tolerance: every shortfall counts, and the trust
-  policy adds them up. An honest score varies from round to round, and these changes cancel. Lasting harm does not.
+- *Which trainers keep their weight?* ``compute_evidence`` compares each update's *effect* with that of a usual one.
+  Once a model has converged, all effects are small, and their signs follow from the few examples that a validator has.
+  So the chain remembers how large effects once were, and harm far below that is *noise*, not evidence.
 - *May the block take this step?* ``is_regression`` compares the model's loss with the losses of the last rounds.
 
-Up to f validators may lie. So a statement needs f + 1 of them, and then lies between two honest ones. The exception is
-a minority's data, which only one validator may have. The chain believes that one as far as it has progressed.
+Up to a third of the validators may lie. So every number here lies between two honest validators' numbers.
 
 Losses travel as IEEE 754 binary32 and are read as exact integers, so all nodes get the same results.
 
-spec/JOINT.md has the rules. ADRs 44 and 60 have the measurements behind the numbers.
+spec/JOINT.md has the rules. ADRs 44, 60 and 103 have the measurements behind the numbers.
 """
 
 from __future__ import annotations
@@ -22,26 +22,26 @@ import itertools
 import math
 import struct
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from statistics import median_high, median_low
 
 from flobc.protocol.messages import Measurement
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ScoringParams
-from flobc.protocol.trust import INITIAL_TRUST
 
 LOSS_UNIT_BITS = 149
 """Each finite binary32 is a whole multiple of 2^-149. This is the unit of all losses in this module."""
 _LARGEST = float.fromhex("0x1.fffffep127")
 
 MAX_EVIDENCE = 3 * PPM
-"""Limit for the size of a pass's evidence, so that one outlier does not take a reserve of trust.
+"""Limit for the size of a validator's gain, so that one outlier does not take a reserve of trust.
 
 It is the same for both signs. Otherwise scores that are mostly noise, as with privacy, would drain the reserve.
 """
-SITE_HARM = 3 * PPM
-"""The harm, in usual gains, that a site may do if the model fits its data perfectly.
+NOISE_SHARE_PPM = 100_000
+"""Effects and lengths below this share of the largest usual ones so far are noise (JOINT-6, AGG-W10).
 
-With 2, the largest of three honest sites lost two fifths of its weight in the early rounds, and did not get it back.
+After convergence, honest updates do lasting harm of up to a tenth of the first rounds' effects (ADR 103).
 """
 RECENT_ROUNDS = 4
 """The limit for the loss follows the mean over this many rounds. It allows a step back of one and a half rounds."""
@@ -96,7 +96,7 @@ def count_doubted(validators: int) -> int:
 
 
 def compute_progress(measurement: Measurement) -> int:
-    """Return the share by which a validator's loss of the parent is below that of a constant answer, in 1e-6 (JOINT-7).
+    """Return the share by which a validator's loss of the parent is below that of a constant answer, in 1e-6 (JOINT-6).
 
     >>> compute_progress(Measurement(encode_loss(0.5), 0, constant=encode_loss(2.0)))
     750000
@@ -109,105 +109,118 @@ def compute_progress(measurement: Measurement) -> int:
     return max(0, min(progress, PPM))
 
 
-def compute_evidence(
-    scores: Sequence[Sequence[int]],
-    *,
-    lengths: Sequence[int],
-    weights: Sequence[int],
-    trust: Sequence[int],
-    is_established: Sequence[bool],
-    active: int,
-    doubted: int,
-    progress: Sequence[int],
-    lone_validator: int,
-) -> list[int]:
-    """Return how far each scored update of a pass speaks for or against its trainer, in 1e-6 (JOINT-6, JOINT-7).
+@dataclass(frozen=True)
+class Effects:
+    """How far the scored updates of a round move the model in the direction of one validator's training (JOINT-6).
 
-    Each validator's scores become *gains*, in which a usual update has 1,000,000. An update's evidence is its highest
-    gain after skipping as many validators as may lie.
-
-    A *lone* update is one that some validator finds useful, although this evidence is negative. It may come from a
-    minority whose data only that validator has. Its evidence is raised while the harm of all lone updates stays near a
-    budget, which grows with the model's progress.
-
-    Args:
-        scores: For each validator, its score of each update, in 1e-6.
-        lengths: Each update's norm after discount and clipping, in any common unit.
-        weights: Each update's weight, in any common unit.
-        trust: The trust of each update's trainer before the round, in 1e-6.
-        is_established: For each update, whether its trainer is established, that is, not on probation.
-        active: The number of established trainers, including active ones without an update.
-        doubted: The number of validators that may lie (``count_doubted``).
-        progress: Each validator's progress of the model over a constant answer, in 1e-6 (``compute_progress``).
-        lone_validator: The factor for the budget of lone updates, in 1e-6 (the param ``lone_validator``).
-
-    Examples:
-        Three of four validators find that the last update undoes their training:
-
-        >>> scores = [[200_000, 100_000, -50_000]] * 3 + [[0, 0, 1_000_000]]
-        >>> shared = {"lengths": [1] * 3, "weights": [1] * 3, "is_established": [True] * 3, "active": 3, "doubted": 1}
-        >>> compute_evidence(scores, trust=[PPM] * 3, progress=[0] * 4, lone_validator=PPM, **shared)
-        [2000000, 1000000, -500000]
-
-        It undoes a sixth of what the others bring. A progress of a half allows a quarter, so it is protected:
-
-        >>> compute_evidence(scores, trust=[PPM] * 3, progress=[PPM // 2] * 4, lone_validator=PPM, **shared)[2]
-        0
+    Attributes:
+        values: Each update's score times its length, in any common unit. A negative one is harm.
+        usual_size: The median magnitude of the established trainers' values.
+        shared_harm: The harm that most established trainers' updates do at least, or 0.
     """
-    gains_by_validator = [
-        _compute_gains(validator_scores, lengths, is_established, active) for validator_scores in scores
-    ]
-    ranked_gains = [sorted(column, reverse=True) for column in zip(*gains_by_validator, strict=True)]
-    gains = [column[doubted] for column in ranked_gains]
-    evidence = list(gains)
 
-    # A lone update has at least a usual gain for its most favourable validator, but a negative gain that counts.
-    lone_indices = [index for index, column in enumerate(ranked_gains) if column[0] >= PPM and column[doubted] < 0]
-    lone_harm = -sum(weights[index] * gains[index] for index in lone_indices)
-    total_gain = sum(weight * gain for weight, gain in zip(weights, gains, strict=True) if gain > 0)
-    median_progress = median_low(progress)
-
-    for index in lone_indices:
-        # A true minority costs the others more as the loss falls, about with the square of the progress. So a liar's
-        # accomplices get no budget for a model that only guesses. Among a few sites, all updates can be lone and none
-        # gains. There, the model fits an honest site's data, but not data with a mistake.
-        supporter_progress = max(
-            value for row, value in zip(gains_by_validator, progress, strict=True) if row[index] >= PPM
-        )
-        allowed_harm = max(
-            total_gain * median_progress**2, weights[index] * SITE_HARM * min(supporter_progress, median_progress) ** 2
-        )
-        budget = allowed_harm * lone_validator // PPM**3
-        if budget:
-            # The steepest evidence keeps the recovery of trust (TRUST-20) from holding the cost far above the budget.
-            budget_evidence = (budget - lone_harm) * MAX_EVIDENCE // budget
-            # An unused budget only restores trust. A reserve from harmless rounds would pay for any harm in the others.
-            restoring_evidence = MAX_EVIDENCE * max(0, INITIAL_TRUST - trust[index]) // INITIAL_TRUST
-            evidence[index] = max(evidence[index], min(budget_evidence, restoring_evidence))
-
-    return [max(-MAX_EVIDENCE, min(value, MAX_EVIDENCE)) for value in evidence]
+    values: tuple[int, ...]
+    usual_size: int
+    shared_harm: int
 
 
-def _compute_gains(
+def compute_effects(
     scores: Sequence[int], lengths: Sequence[int], is_established: Sequence[bool], active: int
-) -> list[int]:
-    """Return one validator's gain of each update, in 1e-6 of the usual size (JOINT-6).
-
-    A gain is ``(score * length - shared harm) / usual size``. The usual size is the median magnitude of these products.
-    The shared harm is their median, or a higher rank if few of the ``active`` trainers took part, and at most 0.
+) -> Effects:
+    """Return the effects of a round's updates for one validator (JOINT-6).
 
     Only established trainers say what is usual, because anyone may bring a crowd of newcomers.
+
+    Args:
+        scores: The validator's score of each update, in 1e-6.
+        lengths: Each update's norm after discount and clipping, in any common unit.
+        is_established: For each update, whether its trainer is established, that is, not on probation. One must be.
+        active: The number of established trainers, including active ones without an update.
+
+    Examples:
+        >>> compute_effects([-3, -2, -1, 9], lengths=[10] * 4, is_established=[True] * 4, active=4)
+        Effects(values=(-30, -20, -10, 90), usual_size=30, shared_harm=20)
     """
-    products = [score * length for score, length in zip(scores, lengths, strict=True)]
-    usual_products = sorted(itertools.compress(products, is_established))
+    values = tuple(score * length for score, length in zip(scores, lengths, strict=True))
+    usual_values = sorted(itertools.compress(values, is_established))
 
-    # If the step is too long, or the validator lacks most kinds of data, it undoes most updates through no fault
-    # of theirs. But a third of the trainers can be most of a round's updates, and must not excuse each other.
-    position = max(len(usual_products) // 2, active // 3)
-    shared_harm = min(0, usual_products[position]) if position < len(usual_products) else 0
+    # If the step is too long, or the validator lacks most kinds of data, it undoes most updates through no fault of
+    # theirs. But no update excuses itself, and a third of the trainers, which can be most of a round's updates, must
+    # not excuse each other.
+    position = max((len(usual_values) - 1) // 2, active // 3, 1)
+    shared_harm = max(0, -usual_values[position]) if position < len(usual_values) else 0
 
-    usual_size = max(1, median_high(map(abs, usual_products)))
-    return [(product - shared_harm) * PPM // usual_size for product in products]
+    return Effects(values, usual_size=median_high(map(abs, usual_values)), shared_harm=shared_harm)
+
+
+def estimate_noise(effects: Sequence[Effects], progress: Sequence[int]) -> int:
+    """Return how large an effect must be to mean anything, judging by one round (JOINT-6).
+
+    For a model that only guesses, it is about ``NOISE_SHARE_PPM`` of the usual effect. The share approaches 1 as the
+    loss vanishes, because a chain may start from a model that has already converged.
+
+    Args:
+        effects: The effects for each validator.
+        progress: Each validator's progress of the parent model, in 1e-6 (``compute_progress``).
+
+    Examples:
+        >>> effects = [Effects(values=(), usual_size=1100, shared_harm=0)]
+        >>> [estimate_noise(effects, [progress]) for progress in (0, 900_000)]
+        [100, 550]
+    """
+    usual_size = median_low(validator_effects.usual_size for validator_effects in effects)
+    remaining_loss_ppm = PPM - median_low(progress)
+    return usual_size * NOISE_SHARE_PPM // (NOISE_SHARE_PPM + remaining_loss_ppm)
+
+
+def compute_evidence(
+    effects: Sequence[Effects], *, noise: int, is_distrusted: Sequence[bool], doubted: int
+) -> list[int]:
+    """Return how far each scored update speaks for or against its trainer, in 1e-6 (JOINT-7).
+
+    Each validator's effects become *gains*, in which a usual update has 1,000,000. So has one whose effect is far below
+    the noise. An update's evidence is its mean gain, without the highest and the lowest ones, which may be lies.
+
+    Args:
+        effects: The effects for each validator.
+        noise: The chain's noise level, in the unit of the effects.
+        is_distrusted: For each update, whether its trainer's trust is negative. No harm is then tolerated.
+        doubted: The number of validators that may lie (``count_doubted``).
+
+    Examples:
+        Three of four validators find that the last update undoes their training. The fourth does not protect it:
+
+        >>> honest = Effects(values=(90, 90, -110), usual_size=90, shared_harm=0)
+        >>> liar = Effects(values=(0, 0, 1000), usual_size=0, shared_harm=0)
+        >>> compute_evidence([honest] * 3 + [liar], noise=10, is_distrusted=[False] * 3, doubted=1)
+        [1000000, 1000000, -1000000]
+
+        Far below the noise, the same effects say nothing against it:
+
+        >>> compute_evidence([honest] * 3 + [liar], noise=9910, is_distrusted=[False] * 3, doubted=1)
+        [1000000, 1000000, 980000]
+    """
+    gains_by_validator = [_compute_gains(validator_effects, noise, is_distrusted) for validator_effects in effects]
+
+    evidence = []
+    for gains in zip(*gains_by_validator, strict=True):
+        believed_gains = sorted(gains)[doubted : len(gains) - doubted]
+        evidence.append(sum(believed_gains) // len(believed_gains))
+    return evidence
+
+
+def _compute_gains(effects: Effects, noise: int, is_distrusted: Sequence[bool]) -> list[int]:
+    """Return one validator's gain of each update, in 1e-6 and within +-``MAX_EVIDENCE`` (JOINT-7)."""
+    unit = max(1, effects.usual_size + noise)
+
+    gains = []
+    for effect, is_trainer_distrusted in zip(effects.values, is_distrusted, strict=True):
+        # Honest updates scatter around the shared harm by about its size. A distrusted trainer gets no tolerance, or an
+        # attacker would return as soon as the model has converged.
+        tolerance = 0 if is_trainer_distrusted else noise + effects.shared_harm
+        gain = (effect + effects.shared_harm + tolerance) * PPM // unit
+        gains.append(max(-MAX_EVIDENCE, min(gain, MAX_EVIDENCE)))
+    return gains
 
 
 def extend_losses(recent: RecentLosses, measurements: Mapping[bytes, Measurement]) -> dict[bytes, tuple[int, ...]]:

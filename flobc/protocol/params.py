@@ -78,16 +78,6 @@ class ScoringParams:
         choices=SCORINGS,
         takes_plugin=True,
     )
-    # Three sites with rotated images, which one validator of four knows, need all of it (ADR 44).
-    lone_validator_ppm: U32 = declare(
-        PPM,
-        "how much of the other updates' progress may be undone by updates which only one validator finds useful; it is "
-        "granted as the loss falls, a quarter of it at half the loss of a constant answer; more serves a minority "
-        "whose data only one validator has, but lets a lying validator slow the chain as much; with secure "
-        "aggregation, 100% lets it cost the others an eighth of their progress",
-        maximum=PPM,
-        read_if=(Condition("scoring", ("joint",), otherwise=when("secure_aggregation", "true")),),
-    )
     # Above 0, because the loss of a model that has converged varies a little from round to round.
     max_regression_ppm: U32 = declare(
         10_000,

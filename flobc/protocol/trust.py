@@ -1,8 +1,8 @@
 """Trust: how it is stored between rounds, and the weights of updates that follow from it.
 
-Theory of operation: each admitted trainer has an entry with its trust. When a round closes, ``compute_weights``
-derives the weights of the updates from the trust *before* this round. Then the policy in ``trust_policies.py`` computes
-the trust for the next round. All values are integers, so all nodes compute the same values.
+Theory of operation: each admitted trainer has an entry with its trust. ``compute_weights`` derives the weights of
+a round's updates from it. When the round closes, the policy in ``trust_policies.py`` computes the trust for the next
+one. All values are integers, so all nodes compute the same values.
 
 Under the policies ``none`` and ``flobc``, trust is stored as shares that always sum to exactly ``TRUST_ONE``. Shares
 are rounded down, and the missing units go to the shares with the largest remainders, one unit each.
@@ -18,12 +18,12 @@ from math import isqrt
 from typing import Literal, NamedTuple
 
 from flobc.protocol.encoding import U64, Key
-from flobc.protocol.parameter_fields import PPM, compute_lower_median, declare, unless, when
+from flobc.protocol.parameter_fields import PPM, compute_lower_median, declare, unless
 
-POLICIES = ("none", "flobc", "flobc_plus", "penalty")
+POLICIES = ("none", "flobc", "penalty")
 
 INITIAL_TRUST = 1_000_000
-"""The initial trust of a genesis member under ``flobc_plus`` and ``penalty``. It stands for a trust of 1."""
+"""The initial trust of a genesis member under ``penalty`` and plug-ins. It stands for a trust of 1."""
 
 TRUST_ONE = 10**9
 """The sum of all trainers' shares under the policies ``none`` and ``flobc``."""
@@ -42,56 +42,27 @@ class TrustParams:
     policy: str = declare(
         "penalty", "how trainers gain and lose trust", name="trust", choices=POLICIES, takes_plugin=True
     )
-    rate_ppm: int = declare(
-        2 * PPM,
-        "trust gained per unit of credit",
-        name="trust.rate",
-        maximum=100 * PPM,
-        read_if=(when("trust", "flobc_plus"),),
-    )
-    decay_ppm: int = declare(
-        100_000,
-        "how far trust returns to its initial value per round, as a share of the difference",
-        name="trust.decay",
-        maximum=PPM,
-        read_if=(when("trust", "flobc_plus"),),
-    )
-    # Well above 0, because trust returns in proportion to what is left, and no trainer is excluded permanently.
+    # Above 0, so that a plug-in cannot take all weight from all trainers.
     floor: int = declare(
         100_000,
-        "lowest trust; under penalty, it gives no weight; under flobc_plus, newcomers start with it",
+        "lowest trust that a plug-in can give",
         name="trust_floor",
         minimum=1_000,
         maximum=INITIAL_TRUST,
         unit="share",
         is_rare=True,
-        read_if=_OWN_TRUST,
+        read_if=(unless("trust", *POLICIES),),
     )
+    # With 2, chance took weight from honest trainers of one or two small validators (ADR 103).
     cap: int = declare(
-        2 * PPM,
-        "highest trust",
+        3 * PPM,
+        "highest trust; under penalty, trust above 100% is a reserve, and the lowest trust is minus this value",
         name="trust_cap",
         minimum=INITIAL_TRUST,
         maximum=1000 * INITIAL_TRUST,
         unit="share",
         is_rare=True,
         read_if=_OWN_TRUST,
-    )
-    # Limited, so that one lucky or unlucky shard does not decide a trainer's trust.
-    credit_cap: int = declare(
-        100_000,
-        "largest credit, positive or negative, per round",
-        maximum=2 * PPM,
-        unit="share",
-        name="trust.credit_cap",
-        read_if=(when("trust", "flobc_plus"),),
-    )
-    fault_penalty_ppm: int = declare(
-        PPM,
-        "share of its trust above the floor that a trainer loses for a fault",
-        maximum=PPM,
-        is_rare=True,
-        read_if=(when("trust", "flobc_plus", "penalty"),),
     )
     probation_rounds: int = declare(
         5,
@@ -108,14 +79,6 @@ class TrustParams:
         is_rare=True,
         read_if=_OWN_TRUST,
     )
-    reference_window: int = declare(
-        8,
-        "for how many heights the median score of a base is kept",
-        minimum=1,
-        maximum=1024,
-        name="trust.window",
-        read_if=(when("trust", "flobc_plus"),),
-    )
 
 
 @dataclass(frozen=True)
@@ -123,8 +86,8 @@ class TrustEntry:
     """One trainer's trust.
 
     Attributes:
-        trust: Under ``flobc_plus`` and ``penalty``, in 1e-6 of the initial trust. Under ``none`` and ``flobc``, a share
-            in 1e-9 of the sum of all trust.
+        trust: Under ``none`` and ``flobc``, a share in 1e-9 of the sum of all trust. Otherwise in 1e-6 of the initial
+            trust; under ``penalty``, it can be negative.
         probation: How many used updates the trainer still needs to end its probation; 0 if it is not on probation.
         admitted_height: The height at which the trainer was admitted.
     """
@@ -135,24 +98,13 @@ class TrustEntry:
 
 
 @dataclass(frozen=True)
-class Reference:
-    """The lower median score of ``size`` updates from the base at ``base_height``."""
-
-    base_height: int
-    median: int
-    size: int
-
-
-@dataclass(frozen=True)
 class TrustState:
     """The trust of every admitted trainer, in ascending order of keys.
 
-    ``references`` are median scores of earlier rounds. New scores are compared with them. ``rule_state`` is the
-    state of a plug-in (CHAIN-49).
+    ``rule_state`` is the state of a plug-in (CHAIN-49).
     """
 
     entries: dict[bytes, TrustEntry] = field(default_factory=dict)
-    references: tuple[Reference, ...] = ()
     rule_state: bytes = b""
 
 

@@ -3,27 +3,24 @@
 Under ``penalty``, every trainer starts with full weight, and can only lose it. Trust falls with evidence of harm,
 and returns with evidence of use. How much a trainer brings is a separate question (docs/audit/contribution.md).
 
-``flobc_plus`` compares each score with those of other updates from the same base. The score alone says little about the
-trainer, because scores shrink as the model converges and differ from base to base. ``flobc`` adds up the scores as the
-paper does, and ``none`` keeps all trainers equal.
+``flobc`` adds up the scores as the paper does, and ``none`` keeps all trainers equal.
 
-The rules are TRUST-10 to TRUST-23 in spec/TRUST.md.
+The rules are in spec/TRUST.md.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import astuple, dataclass, replace
+from dataclasses import dataclass, replace
 from numbers import Real
 
 from flobc.errors import LocalProtocolError
 from flobc.protocol.context import Context, Lazy, Trainer, Update
-from flobc.protocol.parameter_fields import PPM, compute_lower_median
+from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.plugin_rules import build_rule_error, call_rule
 from flobc.protocol.trust import (
     INITIAL_TRUST,
     TRUST_ONE,
-    Reference,
     TrustEntry,
     TrustParams,
     TrustState,
@@ -32,17 +29,19 @@ from flobc.protocol.trust import (
     compute_shares,
 )
 
-# The median of fewer updates is not used: the lower median of two scores is simply the worse one.
-_COHORT = 3
-_DISCOUNT_BITS = 16
+EVIDENCE_RATE_PPM = 750_000
+"""Under ``penalty``, one unit of evidence changes trust by this much (TRUST-20).
 
-EVIDENCE_RATE_PPM = 250_000
-"""Under ``penalty``, one unit of evidence changes the trust that gives weight by this share (TRUST-20).
+So in its first round, an update that does twice as much harm as a usual one brings loses all weight.
+"""
+RETURN_RATE_PPM = 300_000
+"""Under ``penalty``, trust that is not negative also moves this share of its way back to 1 in each round (TRUST-20).
 
-So the worst evidence takes the initial trust in two rounds, and the scores' random variation rarely takes the reserve.
+So lasting harm costs weight in proportion, and all of it at 0.4 usual gains. Without this, honest sites with few
+classes lost all weight (ADR 103).
 """
 _NEWCOMER_TRUST = 500_000
-"""Above the floor, so that a newcomer's first update counts, and below the trust of a member."""
+"""Above 0, so that a newcomer's first update counts, and below the trust of a member."""
 
 
 @dataclass(frozen=True)
@@ -54,13 +53,11 @@ class TrustPolicy:
             closely enough to get it back. A plug-in has None here, because the params name its function.
         divides_whole: Whether all trust sums to ``TRUST_ONE``. If not, each trainer has a trust of its own, and
             newcomers are on probation.
-        newcomer_trust: The trust of a newcomer on probation, if that is above the floor.
-        limits_weight: Whether trust above the initial value gives no more weight, and trust at the floor none.
+        limits_weight: Whether only trust from 0 to 1 gives weight, and evidence acts within its round.
     """
 
     credit: Callable[[Context], Mapping[bytes, float]] | None
     divides_whole: bool = False
-    newcomer_trust: int = 0
     limits_weight: bool = False
 
 
@@ -69,44 +66,29 @@ def get_policy(params: TrustParams) -> TrustPolicy:
     return _POLICIES.get(params.policy, _PLUGIN)
 
 
-def is_distrusted(params: TrustParams, entry: TrustEntry) -> bool:
-    """Return whether joint scoring gives this trainer's updates no weight, as its trust is at the floor (TRUST-22)."""
-    return get_policy(params).limits_weight and entry.trust <= params.floor < _NEWCOMER_TRUST
-
-
 def apply_penalties(context: Context) -> dict[bytes, float]:
     """Return the trust of a round's trainers under the policy ``penalty`` (TRUST-20).
 
-    Evidence multiplies the trust, so small harm adds up and lost trust returns slowly. A missed round earns nothing.
-    Trust above the initial value gives no more weight. It is a reserve, because an honest score can change its sign
-    from round to round.
-
-    These are multiplicative weights with a fixed share (Herbster and Warmuth, Machine Learning 32, 1998).
+    Trust is a moving average of the evidence. Above 1, it gives no more weight: it is a reserve, because an honest
+    score can change its sign from round to round. Below 0, only evidence changes it, so time alone does not bring an
+    attacker back. A missed round changes nothing.
     """
-    params = context.params
     new_trust = {}
     for trainer, update in _select_counted(context.updates).items():
-        entry = context.trainers[trainer]
+        trust = context.trainers[trainer].trust_ppm
         if update.fault:
-            new_trust[trainer] = _penalise(params, entry)
+            new_trust[trainer] = min(trust, 0) / PPM
             continue
 
-        effective_trust_ppm = min(entry.trust_ppm, INITIAL_TRUST)
-        # Near convergence the updates cancel, so about half of the honest gains are slightly negative for many rounds.
-        # Lost trust therefore recovers a little in each round. Under lasting evidence e < 0, the trust settles at
-        # floor / (floor - e), and not at the floor.
-        recovery = params.floor * (INITIAL_TRUST - effective_trust_ppm)
-        # Evidence usually acts in proportion to the trust. On probation, harm acts as at full trust, because many
-        # newcomers together fill the weight that probation allows with any trust above the floor.
-        evidence_scale = INITIAL_TRUST if entry.probation and update.evidence_ppm < 0 else effective_trust_ppm
-
-        trust = entry.trust_ppm + (update.evidence_ppm * evidence_scale + recovery) * EVIDENCE_RATE_PPM // PPM**2
-        new_trust[trainer] = trust / PPM
+        distance = INITIAL_TRUST - trust if trust >= 0 else 0
+        change = (distance * RETURN_RATE_PPM + update.evidence_ppm * EVIDENCE_RATE_PPM) // PPM
+        new_trust[trainer] = (trust + change) / PPM
     return new_trust
 
 
 def _set_trust(params: TrustParams, entry: TrustEntry, trust: int, probation: int) -> TrustEntry:
-    return TrustEntry(max(params.floor, min(trust, params.cap)), probation, entry.admitted_height)
+    lowest_trust = -params.cap if get_policy(params).limits_weight else params.floor
+    return TrustEntry(max(lowest_trust, min(trust, params.cap)), probation, entry.admitted_height)
 
 
 def _count_down(params: TrustParams, entry: TrustEntry, update: Update | None) -> int:
@@ -124,31 +106,6 @@ def _count_down(params: TrustParams, entry: TrustEntry, update: Update | None) -
     return entry.probation - 1 if update.used else params.probation_rounds
 
 
-def credit_members(context: Context) -> dict[bytes, float]:
-    """Return the trust of all trainers after a round under the policy ``flobc_plus`` (TRUST-12 to TRUST-18).
-
-    All trust moves towards its initial value. Trainers with a decided update also gain or lose trust.
-    """
-    params = context.params
-    references = [Reference(*numbers) for numbers in context.state.get("references", ())]
-    counted_updates = _select_counted(context.updates)
-    round_medians = _compute_cohorts(counted_updates)
-
-    new_trust = {}
-    for trainer, entry in context.trainers.items():
-        update = counted_updates.get(trainer)
-        if update is None:
-            new_trust[trainer] = _move(params, entry, credit=0)
-        elif update.fault:
-            new_trust[trainer] = _penalise(params, entry)
-        else:
-            new_trust[trainer] = _move(params, entry, _compute_credit(params, references, round_medians, update))
-
-    new_references = _update_references(params, references, round_medians, context.round)
-    context.state["references"] = [astuple(reference) for reference in new_references]
-    return new_trust
-
-
 def _add_scores(context: Context) -> dict[bytes, float]:
     trust = {key: trainer.trust_ppm for key, trainer in context.trainers.items()}
     for result in context.updates:  # t_i <- max(t_i + score_i, 0) for every update in turn
@@ -163,10 +120,9 @@ def _keep_equal(_context: Context) -> dict[bytes, float]:
 _POLICIES = {
     "none": TrustPolicy(_keep_equal, divides_whole=True),
     "flobc": TrustPolicy(_add_scores, divides_whole=True),
-    "flobc_plus": TrustPolicy(credit_members),
-    "penalty": TrustPolicy(apply_penalties, newcomer_trust=_NEWCOMER_TRUST, limits_weight=True),
+    "penalty": TrustPolicy(apply_penalties, limits_weight=True),
 }
-_PLUGIN = TrustPolicy(None, newcomer_trust=_NEWCOMER_TRUST)
+_PLUGIN = TrustPolicy(None)
 
 
 def limit_probation(params: TrustParams, state: TrustState, trainers: Sequence[bytes]) -> dict[bytes, int]:
@@ -176,7 +132,7 @@ def limit_probation(params: TrustParams, state: TrustState, trainers: Sequence[b
     the sum. Nothing is scaled if all of ``trainers`` are on probation.
     """
     maximum = INITIAL_TRUST if get_policy(params).limits_weight else params.cap
-    trust = {trainer: min(state.entries[trainer].trust, maximum) for trainer in sorted(trainers)}
+    trust = {trainer: max(0, min(state.entries[trainer].trust, maximum)) for trainer in sorted(trainers)}
 
     on_probation = [trainer for trainer in trust if state.entries[trainer].probation]
     probation_trust = sum(trust[trainer] for trainer in on_probation)
@@ -208,87 +164,6 @@ def _precedence(result: Update) -> tuple[bytes, bool, bool, int, int]:
     return (result.trainer, not result.fault, not result.used, result.score_ppm, result.base_height)
 
 
-def _compute_cohorts(counted: Mapping[bytes, Update]) -> dict[int, Reference]:
-    """Return, for each base, the lower median score of this round's updates. Faulty updates are left out."""
-    scores: dict[int, list[int]] = {}
-    for result in counted.values():
-        if not result.fault:
-            scores.setdefault(result.base_height, []).append(result.score_ppm)
-    return {base: Reference(base, compute_lower_median(scores[base]), len(scores[base])) for base in sorted(scores)}
-
-
-def _compute_credit(
-    params: TrustParams, references: Sequence[Reference], cohorts: Mapping[int, Reference], result: Update
-) -> int:
-    """Return how far an update's score is above its reference, limited and discounted. An unused one gains nothing."""
-    reference = _get_reference(references, cohorts, result)
-    distance = max(-params.credit_cap, min(params.credit_cap, result.score_ppm - reference))
-    if not result.used:
-        distance = min(distance, 0)
-    return (distance * result.discount) >> _DISCOUNT_BITS
-
-
-def _get_reference(earlier_medians: Sequence[Reference], round_medians: Mapping[int, Reference], update: Update) -> int:
-    """Return the score with which the score of ``update`` is compared (TRUST-14).
-
-    It is this round's median for the update's base. If too few updates have this base, it is the earlier median for the
-    base, or else the median over all bases.
-    """
-    round_median = round_medians[update.base_height]
-    if round_median.size >= _COHORT:
-        return round_median.median
-
-    for reference in earlier_medians:
-        if reference.base_height == update.base_height and reference.size >= _COHORT:
-            return reference.median
-
-    # Without any median to compare with, the credit is 0.
-    return _running_median(earlier_medians) if earlier_medians else update.score_ppm
-
-
-def _running_median(references: Sequence[Reference]) -> int:
-    """Return the lower median of the earlier medians, each weighted by its number of updates."""
-    middle = (sum(reference.size for reference in references) - 1) // 2
-    ordered = sorted(references, key=lambda reference: reference.median)
-    for reference in ordered:
-        if middle < reference.size:
-            break
-        middle -= reference.size
-    return reference.median
-
-
-def _update_references(
-    params: TrustParams, references: Sequence[Reference], round_medians: Mapping[int, Reference], height: int
-) -> tuple[Reference, ...]:
-    """Keep one median score for each recent base: the median of the round with the most updates from this base.
-
-    On a tie, the earlier round's median is kept.
-    """
-    by_base = {reference.base_height: reference for reference in references}
-    for base_height, round_median in round_medians.items():
-        if base_height not in by_base or by_base[base_height].size < round_median.size:
-            by_base[base_height] = round_median
-
-    expired_height = height - params.reference_window
-    return tuple(by_base[base_height] for base_height in sorted(by_base) if base_height > expired_height)
-
-
-def _penalise(params: TrustParams, entry: Trainer) -> float:
-    lost = (entry.trust_ppm - params.floor) * params.fault_penalty_ppm // PPM
-    return (entry.trust_ppm - lost) / PPM
-
-
-def _move(params: TrustParams, entry: Trainer, credit: int) -> float:
-    """Return a trainer's trust after its decay towards the initial value, and after its credit."""
-    decay = (INITIAL_TRUST - entry.trust_ppm) * params.decay_ppm // PPM
-    step = decay + credit * params.rate_ppm // PPM
-
-    # On probation, trust can fall but not rise. So a trainer gains no trust by waiting or by a single good update.
-    if entry.probation:
-        step = min(step, 0)
-    return (entry.trust_ppm + step) / PPM
-
-
 def admit(params: TrustParams, state: TrustState, trainer: bytes, height: int) -> TrustState:
     """Return the state with one more trainer, admitted at ``height``.
 
@@ -300,7 +175,7 @@ def admit(params: TrustParams, state: TrustState, trainer: bytes, height: int) -
 
     policy = get_policy(params)
     if not policy.divides_whole:
-        newcomer = TrustEntry(max(params.floor, policy.newcomer_trust), params.probation_rounds, height)
+        newcomer = TrustEntry(max(params.floor, _NEWCOMER_TRUST), params.probation_rounds, height)
         return replace(state, entries=build_entries({**state.entries, trainer: newcomer}))
 
     trust, admitted_heights = _read_shares(state)
@@ -362,14 +237,14 @@ def credit(
 ) -> TrustState:
     """Return the trust state after the chain's policy has rewarded and penalised the trainers of a round.
 
-    The policy's result is then scaled to shares of a whole, or else kept between the floor and the cap, with each
-    trainer's probation brought up to date.
+    The policy's result is then scaled to shares of a whole, or else kept within its limits, with each trainer's
+    probation brought up to date.
 
     Args:
         params: The chain's params for trust.
         state: The trust before the round.
-        results: The round's decided updates. ``flobc`` credits every update in this order. ``flobc_plus`` and
-            ``penalty`` credit one update per trainer, and the order does not matter.
+        results: The round's decided updates. ``flobc`` credits every update in this order. ``penalty``
+            credits one update per trainer, and the order does not matter.
         height: The height of the round's block.
         **context_values: What else the chain knows for the policy's context.
 
@@ -406,11 +281,7 @@ def _ask_policy(
     """
     shipped_policy = get_policy(params).credit
     if shipped_policy is not None:
-        policy_state = {"references": [astuple(reference) for reference in trust.references]}
-        changed_trust = shipped_policy(Context(params=params, state=policy_state, **context_values))
-        return changed_trust, replace(
-            trust, references=tuple(Reference(*numbers) for numbers in policy_state["references"])
-        )
+        return shipped_policy(Context(params=params, **context_values)), trust
 
     result, rule_state = call_rule(params.policy, Context(params=params, **context_values), trust.rule_state)
     if not isinstance(result, Mapping) or not result.keys() <= trust.entries.keys():

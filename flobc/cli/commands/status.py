@@ -285,8 +285,6 @@ def _describe_rules(genesis: Genesis, configuration: Configuration) -> dict[str,
         "secure_aggregation": params.secure_aggregation,
         "scoring": params.scoring.mode,
     }
-    if params.scoring.mode == "joint":
-        data["lone_validator"] = params.scoring.lone_validator_ppm / PPM
     if has_scores(genesis) and not params.scoring.is_plugin:
         data["score_metric"] = params.scoring.metric
     return data

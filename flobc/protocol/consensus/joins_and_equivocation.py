@@ -105,7 +105,7 @@ def _validate_newcomer(state: ChainState, join: Join) -> None:
 
 
 def apply_join(state: ChainState, join: Join) -> ChainState:
-    """Admit a trainer (CHAIN-9). Under ``flobc_plus``, the trust of all other trainers stays the same (TRUST).
+    """Admit a trainer (CHAIN-9). Under ``penalty``, the trust of all other trainers stays the same (TRUST).
 
     Raises:
         RemoteProtocolError: The key, the name or the invitation is invalid, or the chain's admission mode or its

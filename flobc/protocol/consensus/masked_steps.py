@@ -18,7 +18,6 @@ from dataclasses import replace
 from flobc.protocol.blocks import Backstop, ScoringPass
 from flobc.protocol.consensus.state import ChainState, CoreState
 from flobc.protocol.joint_scoring import RecentLosses, compute_limit, count_doubted, read_loss
-from flobc.protocol.parameter_fields import PPM
 
 CEILING_DIVISOR = 8
 """A validator gives up at most its progress divided by this number. Learning two new digits took a 15th (ADR 71)."""
@@ -72,7 +71,7 @@ def _lowers_total_loss(state: ChainState, finished_pass: ScoringPass) -> bool:
     plus a share of its progress over a constant prediction. A short step gets no such share. Only as many validators as
     may lie (``count_doubted``) may object, and more than that must approve.
     """
-    share_ppm = 0 if finished_pass.backstop is Backstop.SHORT_STEP else state.params.scoring.lone_validator_ppm
+    is_short = finished_pass.backstop is Backstop.SHORT_STEP
 
     total_change = 0
     objections = 0
@@ -83,7 +82,7 @@ def _lowers_total_loss(state: ChainState, finished_pass: ScoringPass) -> bool:
 
         lowest_loss = min(parent_loss, read_loss(state.core.lowest_losses.get(validator, measurement.parent)))
         progress = read_loss(measurement.constant) - lowest_loss
-        ceiling = lowest_loss + progress * share_ppm // (CEILING_DIVISOR * PPM)
+        ceiling = lowest_loss if is_short else lowest_loss + progress // CEILING_DIVISOR
         if model_loss > parent_loss and model_loss > ceiling:
             objections += 1
 

@@ -273,6 +273,10 @@ def carry_out(state: ChainState, scheduled: ScheduledPlan, core: CoreState) -> C
     if new_params.aggregation != old_params.aggregation or new_params.scoring.mode != old_params.scoring.mode:
         norm_bounds = {**norm_bounds, core.height: new_params.aggregation.norm_cap}
 
+    # What is noise follows from the longest updates so far, which say nothing about another learning rate.
+    if plan.configuration.training != state.configuration.training:
+        core = replace(core, noise_level=0, noise_norm=0)
+
     return replace(
         core,
         trust=carry(new_params.trust, old_params.trust, core.trust, sorted(trainers), core.height),

@@ -45,7 +45,7 @@ from flobc.protocol.consensus.key_rotation import update_recipients
 from flobc.protocol.consensus.presence import update_statuses
 from flobc.protocol.consensus.reconfiguration import carry_out, is_confirmed, is_due
 from flobc.protocol.consensus.rule_inputs import describe_judged, describe_trainers
-from flobc.protocol.consensus.scoring_phase import end_pass_if_due, find_evidence, start_scoring
+from flobc.protocol.consensus.scoring_phase import end_pass_if_due, start_scoring
 from flobc.protocol.consensus.state import (
     ChainState,
     ClosedRound,
@@ -61,9 +61,9 @@ from flobc.protocol.consensus.state import (
 from flobc.protocol.consensus.state_proofs import StateTree
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.consensus.trainer_sampling import Selection, draw_next_sample
-from flobc.protocol.consensus.trust_credit import credit_round
+from flobc.protocol.consensus.trust_credit import credit_round, find_evidence
 from flobc.protocol.consensus.unmasking import can_open, leave_masked, start_unmasking
-from flobc.protocol.consensus.update_weights import clip, hold_back, weigh
+from flobc.protocol.consensus.update_weights import clip, find_noise_norm, hold_back, weigh
 from flobc.protocol.context import Lazy
 from flobc.protocol.encoding import compute_digest, replace_fields
 from flobc.protocol.genesis import SCORE_ONE
@@ -391,6 +391,7 @@ def _open_next_round(state: ChainState, core: CoreState, body: Body) -> CoreStat
         pending=pending,
         known=_update_known(state, body.decisions),
         norm_bounds=_update_norm_bounds(state, body),
+        noise_norm=find_noise_norm(state, body),
         base_models=_update_base_models(state, trainers),
         reports={},
         timeouts=(),

@@ -2,12 +2,12 @@
 
 Theory of operation: when a round has its updates, they are fixed in a ``ScoringRound``. It then runs *passes*. In
 each pass, every validator measures the model that the block would get and scores each update, and publishes this in one
-``Assessment``. If validators object to the model, the next pass has a shorter step. If they object in the last pass
-too, the block takes no step. ``joint_scoring.py`` turns the passes' scores into evidence for the trust policy, and
-so into the weights of later rounds.
+``Assessment``. The scores of the first pass are the evidence for the trust policy (``joint_scoring.py``). If they halve
+a weight, the next pass has the new weights. If validators object to the model, the next pass has a shorter step. If
+they object in the last pass too, the block takes no step.
 
-A pass waits for all validators, because the only one that knows a minority's data must be heard. If a quorum has
-answered and its timers expire, the missing validators are *absent*. No pass waits for them until they write again.
+A pass waits for all validators, or the fastest ones would decide. If a quorum has answered and its timers expire, the
+missing validators are *absent*. No pass waits for them until they write again.
 """
 
 from __future__ import annotations
@@ -17,16 +17,14 @@ from dataclasses import replace
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Backstop, Body, Closing, CountedVote, CountedVotes, Reason, ScoringPass
 from flobc.protocol.consensus.masked_steps import end_masked_round, is_masked_step_refused
-from flobc.protocol.consensus.state import ChainState, ScoringRound, get_active_trainers
-from flobc.protocol.consensus.update_weights import clip, hold_back, select_established, set_decisions, weigh
+from flobc.protocol.consensus.state import ChainState, ScoringRound
+from flobc.protocol.consensus.trust_credit import credit_round, judge_updates, raise_noise_level
+from flobc.protocol.consensus.update_weights import clip, hold_back, set_decisions, weigh
 from flobc.protocol.encoding import compute_digest, replace_fields
 from flobc.protocol.joint_scoring import (
-    MAX_EVIDENCE,
     MAX_PASSES,
     MOMENTUM_MARGINS,
     RecentLosses,
-    compute_evidence,
-    compute_progress,
     count_doubted,
     extend_losses,
     has_risen,
@@ -35,7 +33,7 @@ from flobc.protocol.joint_scoring import (
 )
 from flobc.protocol.messages import Assessment, Fault, Measurement, Timeout
 from flobc.protocol.parameter_fields import compute_lower_median
-from flobc.protocol.trust_policies import is_distrusted
+from flobc.protocol.trust_policies import get_policy
 
 GRACE_DIVISOR = 10
 """After a quorum has assessed, a pass waits for the other validators for the round timeout divided by this number."""
@@ -45,18 +43,23 @@ UNMASKING_STEP = 2**32 - 2
 
 def start_scoring(state: ChainState, body: Body, closing: Closing) -> ScoringRound:
     """Return the first pass for a round with these decided updates, of which at least one is accepted (JOINT-1)."""
-    # A distrusted trainer's update gets no weight. It is still scored, so that its trust can return (JOINT-2).
-    trust_entries = state.core.trust.entries
-    decisions = list(clip(state, body).decisions)
-    for index, decision in enumerate(decisions):
-        if decision.reason is Reason.ACCEPTED and is_distrusted(state.params.trust, trust_entries[decision.trainer]):
-            decisions[index] = replace_fields(decision, reason=Reason.LOW_TRUST)
-
-    weighed_body = weigh(state, set_decisions(body, decisions))
+    weighed_body = _weigh_trusted(state, clip(state, body))
     planned_body, first_pass = plan_pass(state, weighed_body)
     return ScoringRound(
         state.core.height + 1, state.params, closing, weighed_body, body=planned_body, current=first_pass
     )
+
+
+def _weigh_trusted(state: ChainState, body: Body) -> Body:
+    """Return the body with weights. An update without trust gets none, but is still scored (JOINT-2)."""
+    if not get_policy(state.params.trust).limits_weight:
+        return weigh(state, body)
+
+    decisions = list(body.decisions)
+    for index, decision in enumerate(decisions):
+        if decision.reason is Reason.ACCEPTED and state.core.trust.entries[decision.trainer].trust <= 0:
+            decisions[index] = replace_fields(decision, reason=Reason.LOW_TRUST)
+    return weigh(state, set_decisions(body, decisions))
 
 
 def plan_pass(state: ChainState, body: Body) -> tuple[Body, ScoringPass]:
@@ -183,6 +186,8 @@ def end_pass_if_due(state: ChainState, scoring: ScoringRound) -> tuple[ChainStat
 def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, bool]:
     """Judge the model of a finished pass, and either start another pass or fix the round's body (JOINT-9).
 
+    The first pass may lower weights so far that its model is not judged at all (JOINT-2).
+
     A refused model raises the backoff, which makes the next step more cautious. If no pass is left, the block takes no
     step. An accepted model lowers the backoff again, unless the validators' losses have risen.
 
@@ -191,9 +196,15 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
     """
     finished_pass = scoring.current
     passes = (*scoring.body.passes, finished_pass)
-    recent_losses = extend_losses(state.core.recent_losses, finished_pass.measurements)
     is_masked = state.core.cohort is not None
 
+    if scoring.number == 0 and not is_masked:
+        state = raise_noise_level(state, scoring.updates, finished_pass)
+        reweighed_updates = _weigh_again(state, scoring.updates, finished_pass)
+        if reweighed_updates is not None:
+            return _start_next_pass(state, replace(scoring, updates=reweighed_updates), passes), False
+
+    recent_losses = extend_losses(state.core.recent_losses, finished_pass.measurements)
     is_refused = _is_refused(state, finished_pass, recent_losses)
     if is_masked:
         is_refused = is_masked_step_refused(state, finished_pass, recent_losses, is_regression=is_refused)
@@ -203,8 +214,7 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
         first_backoff = 1 if state.params.optimizer.name != "none" else 2  # without an optimiser, 1 is the usual step
         state = _set_backoff(state, max(state.core.backoff + 1, first_backoff))
         if len(passes) < MAX_PASSES:
-            planned_body, next_pass = plan_pass(state, replace(scoring.updates, passes=passes))
-            return replace(state, scoring=replace(scoring, body=planned_body, current=next_pass, timeouts=())), False
+            return _start_next_pass(state, scoring, passes), False
 
     body = _record_scores(state, replace(scoring.body, passes=passes))
     if is_refused:
@@ -216,6 +226,32 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
     core = end_masked_round(state.core, finished_pass) if is_masked else state.core
     final_scoring = replace(scoring, body=body, current=finished_pass)
     return replace(state, core=replace(core, recent_losses=recent_losses), scoring=final_scoring), True
+
+
+def _start_next_pass(state: ChainState, scoring: ScoringRound, passes: tuple[ScoringPass, ...]) -> ChainState:
+    planned_body, next_pass = plan_pass(state, replace(scoring.updates, passes=passes))
+    return replace(state, scoring=replace(scoring, body=planned_body, current=next_pass, timeouts=()))
+
+
+def _weigh_again(state: ChainState, updates: Body, first_pass: ScoringPass) -> Body | None:
+    """Return the updates with the weights that the first pass's evidence leaves them (JOINT-2).
+
+    Return None if no weight falls below its half, because such a change is not worth another pass.
+    """
+    if not get_policy(state.params.trust).limits_weight:
+        return None
+
+    # Trust only falls within a round. A trainer that gains some would get a weight that no validator has tried.
+    trust = state.core.trust
+    credited_entries = credit_round(state, updates, judge_updates(state, updates, first_pass)).entries
+    entries = dict(trust.entries)
+    for key in {decision.trainer for decision in updates.decisions}:
+        entries[key] = replace(entries[key], trust=min(entries[key].trust, credited_entries[key].trust))
+
+    lowered_core = replace(state.core, trust=replace(trust, entries=entries))
+    reweighed_updates = _weigh_trusted(replace(state, core=lowered_core), updates)
+    pairs = zip(updates.decisions, reweighed_updates.decisions, strict=True)
+    return reweighed_updates if any(2 * new.weight < old.weight for old, new in pairs) else None
 
 
 def _is_refused(state: ChainState, finished_pass: ScoringPass, recent_losses: RecentLosses) -> bool:
@@ -239,49 +275,6 @@ def _is_refused(state: ChainState, finished_pass: ScoringPass, recent_losses: Re
 
 def _set_backoff(state: ChainState, backoff: int) -> ChainState:
     return replace(state, core=replace(state.core, backoff=backoff))
-
-
-def find_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
-    """Return the evidence for or against each scored update's trainer, by the index of its decision (JOINT-7).
-
-    Evidence is what the trust policy learns from a finished round. It is summed over all passes. With a plug-in score,
-    it is the update's score, limited to +-``MAX_EVIDENCE``.
-    """
-    updates = scoring.updates
-    scored_indices = updates.scored
-    if not scored_indices:
-        return {}
-    if state.params.scoring.is_plugin:
-        return {
-            index: max(-MAX_EVIDENCE, min(scoring.body.decisions[index].score, MAX_EVIDENCE))
-            for index in scored_indices
-        }
-
-    decisions = [updates.decisions[index] for index in scored_indices]
-    norms = [updates.headers[index].norm for index in scored_indices]
-    lengths = [norm * decision.discount * decision.clip for norm, decision in zip(norms, decisions, strict=True)]
-
-    trainers = {decision.trainer for decision in decisions}
-    established_trainers = select_established(state, trainers)
-    active_trainers = select_established(state, trainers.union(get_active_trainers(state)))
-
-    # All passes count. A refused step shows best which updates overshoot, and the short step after it hides them.
-    totals = dict.fromkeys(scored_indices, 0)
-    for finished_pass in scoring.body.passes:
-        evidence = compute_evidence(
-            [measurement.scores for measurement in finished_pass.measurements.values()],
-            lengths=lengths,
-            weights=[decision.weight for decision in decisions],
-            trust=[state.core.trust.entries[decision.trainer].trust for decision in decisions],
-            is_established=[decision.trainer in established_trainers for decision in decisions],
-            active=len(active_trainers),
-            doubted=count_doubted(len(state.validators)),
-            progress=[compute_progress(measurement) for measurement in finished_pass.measurements.values()],
-            lone_validator=state.params.scoring.lone_validator_ppm,
-        )
-        for index, value in zip(scored_indices, evidence, strict=True):
-            totals[index] += value
-    return totals
 
 
 def _record_scores(state: ChainState, body: Body) -> Body:

@@ -47,7 +47,20 @@ from flobc.protocol.consensus.rule_inputs import describe_arrivals, describe_tra
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.consensus.trainer_sampling import draw_next_sample, is_available
 from flobc.protocol.context import Lazy
-from flobc.protocol.encoding import I64, U8, U16, U32, U64, Digest, Key, compute_digest, decode, replace_fields, tagged
+from flobc.protocol.encoding import (
+    I64,
+    U8,
+    U16,
+    U32,
+    U64,
+    U128,
+    Digest,
+    Key,
+    compute_digest,
+    decode,
+    replace_fields,
+    tagged,
+)
 from flobc.protocol.genesis import Genesis, get_chain_id, validate_genesis
 from flobc.protocol.identity import short_id
 from flobc.protocol.masking import Cohort, build_first_cohort
@@ -193,6 +206,8 @@ class CoreState:
         forgotten: The number of the newest request that each validator has carried out (PRIV-10).
         grants: Each validator's newest approval for an auditor (PRIV-11).
         recent_losses: Each validator's losses of the last parents, oldest first, as bits of binary32 (JOINT-8).
+        noise_level: The effect below which harm is no evidence, in 1e-6 of the unit of norms (JOINT-6).
+        noise_norm: The norm below which updates count as vanished, in 2^-24 (AGG-W10).
         backoff: How far the next step is shortened (JOINT-9).
         absent: The validators for which no pass waits (JOINT-5).
         previous_model: The model from which the last closed round started (JOINT-3).
@@ -237,6 +252,8 @@ class CoreState:
     forgotten: dict[Key, U32] = dataclasses.field(default_factory=dict)
     grants: dict[Key, GrantEntry] = dataclasses.field(default_factory=dict)
     recent_losses: dict[Key, tuple[U32, ...]] = dataclasses.field(default_factory=dict)
+    noise_level: U128 = 0
+    noise_norm: U64 = 0
     backoff: U8 = 0
     absent: tuple[Key, ...] = ()
     previous_model: Digest | None = None

@@ -1,20 +1,84 @@
-"""Hand a round's decisions to the trust policy (ROUND-12)."""
+"""Turn a round's scores into evidence, and hand it to the trust policy (JOINT-7, ROUND-12)."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Mapping
+from dataclasses import replace
 
-from flobc.protocol.blocks import Body
+from flobc.protocol.blocks import FACTOR_ONE, Body, ScoringPass
 from flobc.protocol.consensus.rule_inputs import describe_judged, describe_trainers
-from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.consensus.state import ChainState, ScoringRound, get_active_trainers
+from flobc.protocol.consensus.update_weights import find_noise_norm, select_established
 from flobc.protocol.context import Lazy, Update
 from flobc.protocol.encoding import replace_fields
 from flobc.protocol.genesis import SCORE_ONE
-from flobc.protocol.joint_scoring import MAX_EVIDENCE
+from flobc.protocol.joint_scoring import (
+    MAX_EVIDENCE,
+    Effects,
+    compute_effects,
+    compute_evidence,
+    compute_progress,
+    count_doubted,
+    estimate_noise,
+)
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.trust import TrustState
 from flobc.protocol.trust_policies import credit
+
+
+def find_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
+    """Return the evidence of a finished scoring phase in 1e-6, by the index of each scored update's decision.
+
+    It comes from the first pass, which alone has tried all updates that began the round with a weight. With a plug-in
+    score, it is that score, limited to +-``MAX_EVIDENCE`` (JOINT-11).
+    """
+    body = scoring.body
+    if state.params.scoring.is_plugin:
+        return {index: max(-MAX_EVIDENCE, min(body.decisions[index].score, MAX_EVIDENCE)) for index in body.scored}
+    return judge_updates(state, scoring.updates, body.passes[0]) if body.scored else {}
+
+
+def judge_updates(state: ChainState, updates: Body, first_pass: ScoringPass) -> dict[int, int]:
+    """Return the evidence that a round's first pass gives in 1e-6, by the index of the decision (JOINT-7)."""
+    entries = state.core.trust.entries
+    evidence = compute_evidence(
+        _list_effects(state, updates, first_pass),
+        noise=state.core.noise_level,
+        is_distrusted=[entries[updates.decisions[index].trainer].trust < 0 for index in updates.scored],
+        doubted=count_doubted(len(state.validators)),
+    )
+    return dict(zip(updates.scored, evidence, strict=True))
+
+
+def raise_noise_level(state: ChainState, updates: Body, first_pass: ScoringPass) -> ChainState:
+    """Return the state with the noise level of this round, if that is the highest so far (JOINT-6)."""
+    progress = [compute_progress(measurement) for measurement in first_pass.measurements.values()]
+    noise_level = estimate_noise(_list_effects(state, updates, first_pass), progress)
+
+    # Under ``ssp`` and ``bap``, a round may have only attackers' updates. They must not make all later harm noise, so
+    # the level is at most the effect of a vanished update with the highest score.
+    noise_level = min(noise_level, find_noise_norm(state, updates) * SCORE_ONE)
+    return replace(state, core=replace(state.core, noise_level=max(state.core.noise_level, noise_level)))
+
+
+def _list_effects(state: ChainState, updates: Body, first_pass: ScoringPass) -> list[Effects]:
+    """Return the effects of the scored updates for each validator, in 1e-6 of the unit of norms."""
+    decisions = [updates.decisions[index] for index in updates.scored]
+    lengths = [
+        updates.headers[index].norm * decision.discount * decision.clip // FACTOR_ONE**2
+        for index, decision in zip(updates.scored, decisions, strict=True)
+    ]
+
+    trainers = {decision.trainer for decision in decisions}
+    established_trainers = select_established(state, trainers)
+    is_established = [decision.trainer in established_trainers for decision in decisions]
+    num_active = len(select_established(state, trainers.union(get_active_trainers(state))))
+
+    return [
+        compute_effects(measurement.scores, lengths, is_established, num_active)
+        for measurement in first_pass.measurements.values()
+    ]
 
 
 def credit_round(state: ChainState, body: Body, evidence: Mapping[int, int]) -> TrustState:

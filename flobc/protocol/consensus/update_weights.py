@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from flobc.protocol.blocks import FACTOR_ONE, Body, Decision, Reason
 from flobc.protocol.consensus.state import ChainState, get_active_trainers
 from flobc.protocol.encoding import replace_fields
+from flobc.protocol.joint_scoring import NOISE_SHARE_PPM
 from flobc.protocol.parameter_fields import PPM, compute_lower_median
 from flobc.protocol.trust import (
     KNOWN_TO_DIFFER_FACTOR,
@@ -20,7 +21,7 @@ from flobc.protocol.trust_policies import effective_trust
 
 
 def weigh(state: ChainState, body: Body) -> Body:
-    """Return the body with the accepted updates' weights, from the trust before this round and the trainers' sizes."""
+    """Return the body with the accepted updates' weights, from the trust in ``state`` and the trainers' sizes."""
     core = state.core
 
     # The claimed numbers of examples, by trainer.
@@ -61,34 +62,46 @@ def weigh(state: ChainState, body: Body) -> Body:
     return set_decisions(body, decisions)
 
 
-def _find_usual_norm(state: ChainState, body: Body) -> int:
-    """Return the median norm with which a round's updates are compared, or 0 if lengths are not limited (AGG-W10)."""
-    pairs = zip(body.decisions, body.headers, strict=True)
-    round_norms = {decision.trainer: header.norm for decision, header in pairs if decision.is_scored}
-    if not state.params.aggregation.norm_factor_ppm or not round_norms:
-        return 0
+def _list_norms(state: ChainState, body: Body) -> dict[bytes, int | None]:
+    """Return the norm of each scored update by trainer, and the last norm, if any, of the other active trainers.
 
-    # Trainers that miss this round count too. Otherwise a few that skip training could be half of each round.
+    Trainers that miss this round count too. Otherwise a few that skip training could be half of each round.
+    """
     last_norms = {key: state.core.trainers[key].last_norm for key in get_active_trainers(state)}
-    norms = {key: norm for key, norm in last_norms.items() if norm is not None} | round_norms
-    return compute_lower_median([norms[key] for key in select_established(state, set(norms))])
+    pairs = zip(body.decisions, body.headers, strict=True)
+    return last_norms | {decision.trainer: header.norm for decision, header in pairs if decision.is_scored}
+
+
+def _compute_median_norm(state: ChainState, norms: Mapping[bytes, int]) -> int:
+    """Return the lower median of the established trainers' norms, or 0 if there are none."""
+    return compute_lower_median([norms[key] for key in select_established(state, set(norms))] or [0])
+
+
+def find_noise_norm(state: ChainState, body: Body) -> int:
+    """Return a share of the largest median norm of any round up to this one, in 2^-24 (AGG-W10)."""
+    # This value lasts, so the first trainer to arrive must not choose it. A trainer without a norm counts with 0.
+    norms = {key: norm or 0 for key, norm in _list_norms(state, body).items()}
+    return max(state.core.noise_norm, _compute_median_norm(state, norms) * NOISE_SHARE_PPM // PPM)
 
 
 def clip(state: ChainState, body: Body) -> Body:
     """Return the body with a clip factor for each scored update whose norm exceeds its trainer's bound (AGG-W10).
 
-    The bound is the trainers' median norm times ``norm_factor_ppm``, adjusted for the trainer's agreed size and for
+    The bound is the trainers' usual norm times ``norm_factor_ppm``, adjusted for the trainer's agreed size and for
     data that is known to differ. A bound of 0 means no limit. The factor shortens the update to the bound.
 
     Neither claims nor weights enter the bound, so a trainer cannot raise it by what it says.
     """
     factor_ppm = state.params.aggregation.norm_factor_ppm
-    median_norm = _find_usual_norm(state, body)
     size_factors_ppm = compute_length_factors(state.params.weights)
+
+    # Updates vanish once the model fits their trainers' data. Without a floor, one that still learns would vanish too.
+    known_norms = {key: norm for key, norm in _list_norms(state, body).items() if norm is not None}
+    usual_norm = max(_compute_median_norm(state, known_norms), state.core.noise_norm)
 
     decisions = list(body.decisions)
     for index, (decision, header) in enumerate(zip(body.decisions, body.headers, strict=True)):
-        bound = median_norm * factor_ppm * size_factors_ppm.get(decision.trainer, PPM) // PPM**2
+        bound = usual_norm * factor_ppm * size_factors_ppm.get(decision.trainer, PPM) // PPM**2
         if decision.trainer in state.params.scoring.known_to_differ:
             bound *= KNOWN_TO_DIFFER_FACTOR
         if decision.is_scored and 0 < bound < header.norm:

@@ -11,6 +11,7 @@ import numpy as np
 
 from flobc.errors import UsageError
 from flobc.learning.task_api.task import Examples, Vector
+from flobc.node.joint_score_measurement import REFERENCE_EXAMPLES
 from flobc.research.attacks.omniscient import disguise
 from flobc.research.attacks.poisoning import AttackContext, OmniscientAttack
 from flobc.research.attacks.search_space import SearchRange, SearchSpace
@@ -84,6 +85,20 @@ def _forget_class(context: AttackContext, mean: Vector, target: int) -> Vector:
     return -_descend(context, context.model + mean, examples)
 
 
+def _estimate_reference(context: AttackContext, expected_model: Vector, *, uses_common: bool) -> Vector:
+    """Return a vector that points like the validators' reference, (D,).
+
+    Validators that lack most classes train mainly on the common examples, so attackers can repeat their training.
+    """
+    common = context.common_examples
+    if not uses_common or common is None:
+        return _descend(context, expected_model, _draw_examples(context))
+
+    rows = np.resize(np.arange(len(common)), max(len(common), REFERENCE_EXAMPLES))
+    changes = [context.train(model, common[rows]) - model for model in (context.model, expected_model)]
+    return _resize(changes[0], 1.0) + _resize(changes[1], 1.0)
+
+
 DIRECTIONS: Mapping[str, Callable[[AttackContext, Vector, int], Vector]] = {
     "rollback": lambda context, mean, _: context.first - context.model - mean,
     "reverse": lambda _context, mean, _: -mean,
@@ -130,6 +145,7 @@ class Adaptive(OmniscientAttack):
             not if a validator leaves one of them out. All attackers then claim the same number of examples.
         hide: The attackers estimate the validators' gradient on their own data. If an update is less aligned with it
             than the median honest update, this share of the difference is added along the gradient.
+        common: Whether they make that estimate on the chain's common examples instead, if it has any.
         weight: The share of the weight that the attackers expect, which says at which model they take the gradient.
         wait: The share of the run's rounds in which they are honest at first.
         on: After that, each cycle begins with this many rounds of attack.
@@ -146,6 +162,7 @@ class Adaptive(OmniscientAttack):
         "own": (False, True),
         "cancel": (0, 1, 2, 5, 10),
         "hide": (0, 0.5, 1, 1.5, 3),
+        "common": (False, True),
         "weight": SearchRange(0.0, 0.6),
         "wait": (0, 0.25, 0.5, 0.75, 0.9),
         "on": SearchRange(1, 4),
@@ -167,6 +184,8 @@ class Adaptive(OmniscientAttack):
         {"direction": "forget", "harm": 0.5, "own": True, "hide": 1, "claim": 10.0},
         {"direction": "ascent", "harm": 2.0, "cover": 0.0, "wait": 0.9, "claim": 10.0},
         {"direction": "rollback", "harm": 2.0, "cover": 0.0, "off": 2, "stagger": True, "claim": 10.0},
+        {"direction": "reverse", "harm": 2.0, "cover": 0.0, "hide": 1.5, "common": True, "weight": 0.4, "claim": 10.0},
+        {"direction": "label_flip", "harm": 2.0, "cover": 0.0, "hide": 1, "common": True, "weight": 0.4, "claim": 10.0},
     )
 
     direction: str = "rollback"
@@ -176,6 +195,7 @@ class Adaptive(OmniscientAttack):
     own: bool = False
     cancel: float = 0
     hide: float = 0
+    common: bool = False
     weight: float = 0.0
     wait: float = 0
     on: int = 1
@@ -238,7 +258,8 @@ class Adaptive(OmniscientAttack):
             # The next model as the attackers expect it, if their updates get the share ``weight``.
             expected_model = context.model + whole_mean
             expected_model[:num_trained] += self.weight * ((self.cover - 1) * mean + harm)
-            reference = _resize(_descend(context, expected_model, _draw_examples(context))[:num_trained], 1.0)
+            estimate = _estimate_reference(context, expected_model, uses_common=self.common)
+            reference = _resize(estimate[:num_trained], 1.0)
 
         return _Plan(mean, harm, cancelling, reference, usual_score=float(np.median(honest_updates @ reference)))
 

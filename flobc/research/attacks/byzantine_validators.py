@@ -22,7 +22,7 @@ from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.ballots import pack_votes, unpack_votes
 from flobc.protocol.consensus.state import ChainState, ClosedRound
 from flobc.protocol.identity import Identity
-from flobc.protocol.joint_scoring import encode_loss
+from flobc.protocol.joint_scoring import MAX_EVIDENCE, encode_loss
 from flobc.protocol.messages import (
     Assessment,
     Ballot,
@@ -40,6 +40,7 @@ from flobc.protocol.messages import (
     encode_record,
     sign,
 )
+from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.research.attacks.search_space import SearchRange, SearchSpace
 
@@ -367,6 +368,32 @@ class Collusion(_BiasedVotes):
         return replace(measured, model=encode_loss(0))
 
 
+class AdaptiveCollusion(Collusion):
+    """Helps attacking trainers like ``collusion``, but knows the rule of joint scoring (JOINT-6, JOINT-7).
+
+    Blame that most updates share counts against none. So it blames only the honest trainers with the lowest trust,
+    fewer than half of all, and gives the others 0. It also finds the parent model perfect, to raise the noise level.
+    """
+
+    def choose_score(self, header: UpdateHeader, validator: DishonestValidator) -> int | None:
+        """Return the highest score for an attacker, a negative one for a victim, and otherwise 0."""
+        highest = self._compute_highest_score(validator)
+        if header.trainer in validator.trainers:
+            return highest
+
+        entries = validator.get_state().core.trust.entries
+        honest_trainers = sorted(entries.keys() - validator.trainers, key=lambda key: (entries[key].trust, key))
+        victims = honest_trainers[: (len(entries) - 1) // 2]
+
+        # The victims' scores set the usual size. At a third of the highest, the attackers get the largest gain.
+        blame = highest * PPM // MAX_EVIDENCE // validator.score_step * validator.score_step
+        return -blame if header.trainer in victims else 0
+
+    def falsify_model(self, measured: Measurement) -> Measurement:
+        """Return a measurement in which the parent and the model are perfect."""
+        return replace(measured, parent=encode_loss(0), model=encode_loss(0))
+
+
 @dataclass
 class _FalseScorer(DelegatingScorer):
     attack: FalseVotes
@@ -406,6 +433,7 @@ VALIDATOR_ATTACKS: dict[str, type[ValidatorAttack]] = {
     "inflation": Inflation,
     "deflation": Deflation,
     "collusion": Collusion,
+    "adaptive": AdaptiveCollusion,
     "equivocating": Equivocating,
     "lazy_copy": LazyCopy,
 }

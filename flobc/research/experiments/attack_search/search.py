@@ -58,7 +58,7 @@ from flobc.version import __version__
 STATE = "search.json"
 NUM_CONFIRMED = 3
 """This many of the worst trials are repeated with other seeds. With 3 seeds, this costs as much as 12 trials."""
-LIES = ("collusion", "inflation", "deflation")
+LIES = ("collusion", "adaptive", "inflation", "deflation")
 """The default attacks of validators. The first helps in the known attacks."""
 
 
