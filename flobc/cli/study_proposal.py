@@ -33,6 +33,7 @@ from flobc.config.value_types import (
     whole,
 )
 from flobc.errors import UsageError
+from flobc.learning.task_api.common_examples import EXAMPLES_PER_CLASS
 from flobc.model_export.folder import is_study_folder
 from flobc.ports.sites import SiteClient
 from flobc.studies.rules.board import MAX_OPEN_PROPOSALS
@@ -183,8 +184,8 @@ _terms_options = bundle(
     option(
         "--common-examples",
         PARAMETERS["common_examples"].kind,
-        "publish 5 examples of each class, with which all validators score: from a public file or folder; from-data: "
-        "from --data (default for a TASK with --data); or none; this needs every steward",
+        f"publish {EXAMPLES_PER_CLASS} examples of each class for all validators: from a public file or folder; "
+        "from-data: from --data (default for a TASK with --data); or none; this needs every steward",
         section=_TERMS,
     ),
     flag("--compare-alone", "let each site also train alone (default: only for a small model)", section=_TERMS),

@@ -34,7 +34,7 @@ from flobc.text.formatting import show_size
 
 logger = logging.getLogger(__name__)
 
-_MAX_BYTES = MAX_RECORD_BYTES // 2
+_MAX_BYTES = MAX_RECORD_BYTES * 4 // 5
 """The rest of a proposal is for its code and schema. Ten classes of colour images with 32x32 pixels fit."""
 _MAX_UNPACKED_BYTES = 100 * MAX_RECORD_BYTES
 """Honest examples hardly shrink tenfold. A small hostile archive must not fill the steward's memory."""

@@ -69,7 +69,7 @@ def test_a_steward_sees_the_public_rows_with_which_validators_will_score(flobc):
     wait_until(lambda: (view := sites["south"].get_view("risk")) and view.waits_for == "steward")
 
     review = run("study show risk --dir south")
-    assert "5 of no (75 %), 5 of yes (25 %)" in review
+    assert "10 of no (75 %), 10 of yes (25 %)" in review
     assert "the model tolerates 1 lying validator of 4" in review
     assert "may start with too few" not in review
 
@@ -78,16 +78,16 @@ def test_a_steward_sees_the_public_rows_with_which_validators_will_score(flobc):
     mean, scale = map(
         float, re.search(r'"mean": ([\d.]+).*?"scale": ([\d.]+)', run("study show risk --code --dir south")).groups()
     )
-    assert (mean + scale * inputs) % 1 == pytest.approx([0.5] * 10, abs=1e-3), "only public ages end in .5"
+    assert (mean + scale * inputs) % 1 == pytest.approx([0.5] * 20, abs=1e-3), "only public ages end in .5"
 
 
 def test_rows_of_a_table_stay_private_unless_the_proposer_says_so(flobc):
     run, _ = flobc
     for options in ("", "--data public.csv"):
         shown = run(f"study propose risk --dry-run {options} {TERMS}")
-        assert "5 of no" not in shown
+        assert "10 of no" not in shown
         assert re.search("tolerates no lying validator.*--common-examples", shown)
-    assert "5 of no" in run(f"study propose risk --dry-run --data public.csv --common-examples from-data {TERMS}")
+    assert "10 of no" in run(f"study propose risk --dry-run --data public.csv --common-examples from-data {TERMS}")
 
     Path("copy.csv").write_text(Path("own.csv").read_text())
     for options, words in (
@@ -119,7 +119,7 @@ def test_a_task_with_code_takes_them_from_its_public_examples():
     Path("common_task.py").write_text(EXAMPLE)
     own = Path("own.csv").absolute()
     sample = Sample(own, Path("public.csv").absolute())
-    assert len(read_common_examples(propose("common_task.py", sample)).examples) == 15
+    assert len(read_common_examples(propose("common_task.py", sample)).examples) == 30
 
     assert not propose("common_task.py", sample, "none").common_examples
     assert not propose("common_task.py", Sample(own)).common_examples
