@@ -88,7 +88,7 @@ BY_LABELS = ("dirichlet", "capped-dirichlet", *_BY_COUNT)
 """The schemes that give parties different frequencies of labels."""
 _PLAIN = ("iid", "shared", "groups")
 IID_SCHEMES = ("iid", "shared")
-"""The schemes whose shards are large samples of the same data."""
+"""The schemes whose shards are all samples of the same data."""
 BY_SITE = "sites"
 """For validators only: validator i is at the site of trainer i, so its examples are like this trainer's."""
 

@@ -8,6 +8,7 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from flobc.adapters.filesystem.key_files import claim_unused, create_key_file, load_key_file
@@ -362,3 +363,13 @@ def test_invalid_a_volume_of_another_chain_is_left_as_it_is(tmp_path: Path) -> N
     assert refused.returncode == 1
     assert "belongs to another chain" in refused.stderr
     assert [path.name for path in (tmp_path / "data").iterdir()] == ["genesis"]
+
+
+def test_invalid_common_examples_that_fit_no_config_map(api: Api, tmp_path: Path) -> None:
+    features = np.random.default_rng(0).random((10, 40_000), np.float32)
+    np.savez(tmp_path / "large.npz", features=features, labels=np.arange(10) % 2)
+    options = ["--common-examples", str(tmp_path / "large.npz")]
+    done = run_genesis_job(api, {"chain": {"task": TASK, "options": options}})
+
+    assert done.returncode == 2
+    assert "a ConfigMap holds only 1 MiB" in done.stderr

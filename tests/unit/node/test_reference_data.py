@@ -14,10 +14,10 @@ from flobc.learning.task_api.task import DataSource
 from flobc.learning.tasks import get_task
 from flobc.node.reference_data import ReferenceData
 from flobc.preparation.genesis_builder import prepare_chain
-from tests.support.settings import make_settings
+from tests.support.settings import resolve_keywords
 
 TASK = get_task("synthetic:classes=6")
-GENESIS = prepare_chain(make_settings(task=TASK.name), TASK).genesis
+GENESIS = prepare_chain(resolve_keywords(task=TASK.name), TASK).genesis
 SPLITS = TASK.load(DataSource())
 COMMON = build_common_examples(SPLITS.test, seed=0)
 LABELS = COMMON.examples.labels

@@ -23,7 +23,7 @@ from flobc.learning.task_api.common_examples import (
     decode_common_examples,
     encode_common_examples,
 )
-from flobc.learning.task_api.task import DataSource, Task, Vector
+from flobc.learning.task_api.task import DataSource, Splits, Task, Vector
 from flobc.learning.tasks import get_task
 from flobc.learning.tasks.models import build_mlp
 from flobc.ops.doctor import CheckResult, check_health_issues
@@ -172,3 +172,12 @@ def test_a_new_genesis_has_its_file_and_status_and_doctor_name_a_validator_witho
     assert status["common_examples_unused_by"] == ["validator-2"]
     assert "tolerates no lying validator" in status["liar_tolerance"]
     assert list(check_health_issues(root)) == [CheckResult("warning", "validator-2", "scores without them")]
+
+
+def test_invalid_common_examples_for_a_task_that_divides_its_data() -> None:
+    class Divided(TorchTask):
+        def load_partitions(self, source: DataSource, partitions: int) -> Splits:
+            return SPLITS
+
+    with pytest.raises(UsageError, match="--common-examples has no effect on divided"):
+        find(Divided("divided", lambda: build_mlp(20, (4,), 4), lambda _: SPLITS), common_examples="from-data")
