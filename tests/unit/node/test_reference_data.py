@@ -46,7 +46,7 @@ def test_a_validator_with_all_classes_takes_only_the_shares() -> None:
     noise = CommonExamples(Examples(FEATURES + 100, LABELS), COMMON.counts)
     sample = ReferenceData(TASK, GENESIS, shard, noise).draw(512, seed=1)
 
-    assert np.bincount(sample.labels).tolist() == [5] * 6
+    assert np.bincount(sample.labels).tolist() == [10] * 6
     assert list_rows(sample) <= list_rows(shard)
 
 
