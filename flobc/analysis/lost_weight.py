@@ -2,7 +2,7 @@
 
 Theory of operation: an update's *due* share of a round's step follows from its trainer's size. Its real share is the
 product of the due share and a few factors, all of which the block states. ``read_update_shares`` returns both shares,
-and the factor that lowered the real one most. ``ShareHistory`` sums the shares over many rounds, because an honest
+and the factor that lowered the real one most. ``ShareHistory`` sums the shares over ``WINDOW`` rounds, because an honest
 trainer's weight can dip in single ones. A round without the trainer's update does not count, and neither does anything
 that lowers all shares alike, such as the backstop.
 
@@ -12,7 +12,7 @@ that lowers all shares alike, such as the backstop.
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from statistics import median_low
 from typing import Literal, NamedTuple
@@ -25,10 +25,13 @@ from flobc.protocol.trust import Standing, WeightParams, count_sizes, get_agreed
 from flobc.protocol.trust_policies import get_policy
 from flobc.text.formatting import show_count
 
-_RECENT_LIMIT = 1 / 3
-"""A trainer has lost weight if it got less than this part of its due share in the last ``WINDOW`` blocks."""
-_OVERALL_LIMIT = 1 / 2
-"""The same for all blocks. The limit is higher, because chance evens out over many rounds."""
+_LIMIT = 1 / 3
+"""A trainer has lost weight if it got less than this part of its due share in ``WINDOW`` blocks.
+
+Trainers with few classes often get only half of theirs, and the other trainers with these classes make up for it.
+"""
+_SITE_LIMIT = 0.6
+"""The same for a site, whose data no other trainer has. Ordinary sites kept 0.95, and rotated ones at most 0.52."""
 
 Cause = Literal["low_trust", "low_score", "fault", "duplicate", "shortened", "late", "rule"]
 _REJECTIONS: dict[Reason, Cause] = {
@@ -76,7 +79,7 @@ class LostWeight:
         kept: The part of its due share that it got in these rounds, from 0 to 1.
         cause: What cost it most weight.
         explanation: The same in words, as a clause that follows "because".
-        has_ended: Whether the last ``WINDOW`` blocks alone would not show the loss.
+        has_ended: Whether the trainer has regained its weight since.
         known_to_differ: The trainers to name with ``--known-to-differ``, or none if that would not help. The option
             replaces the chain's list, so these are this trainer and those that are named already.
     """
@@ -207,14 +210,18 @@ class _ShareTotals:
         self.rounds += 1
         self.due += update.due
         self.real += update.real
-        if update.real < _OVERALL_LIMIT * update.due:  # rounds with a usual share say nothing about the cause
+        if update.real < _SITE_LIMIT * update.due:  # rounds with a usual share say nothing about the cause
             self.losses[update.cause] += update.due - update.real
             self.details[update.cause][update.detail] += 1
 
-    def is_below(self, limit: float) -> bool:
-        """Return whether the trainer got less than ``limit`` of its due share, and lost that of several rounds."""
-        kept = self.real / self.due
-        return kept < limit and self.rounds * (1 - kept) >= FEWEST_BLOCKS
+    @property
+    def kept(self) -> float:
+        return self.real / self.due
+
+    @property
+    def lost_rounds(self) -> float:
+        """The lost weight, in units of one round's due share."""
+        return self.rounds * (1 - self.kept)
 
 
 class _Probation(NamedTuple):
@@ -229,19 +236,19 @@ class ShareHistory:
 
     def __init__(self) -> None:
         self._recent: deque[tuple[int, dict[bytes, UpdateShare]]] = deque(maxlen=WINDOW)
-        self._overall: dict[bytes, _ShareTotals] = {}
+        self._trainers: set[bytes] = set()
         self._probations: dict[bytes, _Probation] = {}
 
     def add(self, params: ChainParams, height: int, updates: Mapping[bytes, UpdateShare]) -> None:
         """Add the result of ``read_update_shares`` for the next block, with the params that were in force for it."""
         # Blocks do not state who has joined. A trainer counts as a newcomer if the first updates were not its own.
-        newcomers = updates.keys() - self._overall.keys() if self._overall else ()
+        newcomers = updates.keys() - self._trainers if self._trainers else ()
+        self._trainers.update(updates)
         self._probations.update(dict.fromkeys(newcomers, _Probation(0, None)))
 
         rounds = 0 if get_policy(params.trust).divides_whole else params.trust.probation_rounds
         counted_updates = {key: self._apply_probation(key, update, rounds) for key, update in updates.items()}
         self._recent.append((height, counted_updates))
-        _add_updates(self._overall, height, counted_updates)
 
     def _apply_probation(self, trainer: bytes, update: UpdateShare, rounds: int) -> UpdateShare:
         """Follow a trainer's probation of this many ``rounds`` (TRUST-21), and return its update as it counts.
@@ -264,46 +271,66 @@ class ShareHistory:
             return update._replace(real=max(update.real, update.due))
         return update._replace(cause="fault", detail=probation.fault.detail)
 
-    def find_recent(self, params: ChainParams) -> dict[bytes, LostWeight]:
+    def find_losses(self, params: ChainParams) -> dict[bytes, LostWeight]:
         """Return the trainers that lost weight in the last ``WINDOW`` blocks. ``params`` are the newest ones."""
+        return {key: _describe_loss(params, key, totals) for key, totals in self._find_below(_LIMIT).items()}
+
+    def _find_below(self, limit: float) -> dict[bytes, _ShareTotals]:
+        """Return the recent sums of the trainers that kept less than ``limit``, and lost several rounds' weight."""
         totals: dict[bytes, _ShareTotals] = {}
         for height, updates in self._recent:
-            if height > self._recent[-1][0] - WINDOW:  # pruned blocks leave gaps
-                _add_updates(totals, height, updates)
-        return dict(_find_losses(params, totals, _RECENT_LIMIT, has_ended=False))
+            if height <= self._recent[-1][0] - WINDOW:  # pruned blocks leave gaps
+                continue
+            for key, update in updates.items():
+                if key not in totals:
+                    totals[key] = _ShareTotals(height)
+                totals[key].add(height, update)
 
-    def find_all(self, params: ChainParams) -> dict[bytes, LostWeight]:
-        """Return ``find_recent``, and the other trainers that lost weight over all blocks."""
-        return dict(_find_losses(params, self._overall, _OVERALL_LIMIT, has_ended=True)) | self.find_recent(params)
-
-
-def _add_updates(totals: dict[bytes, _ShareTotals], height: int, updates: Mapping[bytes, UpdateShare]) -> None:
-    for key, update in updates.items():
-        if key not in totals:
-            totals[key] = _ShareTotals(height)
-        totals[key].add(height, update)
+        return {
+            key: own for key, own in sorted(totals.items()) if own.kept < limit and own.lost_rounds >= FEWEST_BLOCKS
+        }
 
 
-def _find_losses(
-    params: ChainParams, totals: Mapping[bytes, _ShareTotals], limit: float, *, has_ended: bool
-) -> Iterator[tuple[bytes, LostWeight]]:
-    """Yield each trainer that got less than ``limit`` of its due share, with its main cause."""
+class SiteShareHistory(ShareHistory):
+    """The same for sites. It also remembers each site's worst rounds, because the model may still lack its data."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._current: dict[bytes, _ShareTotals] = {}
+        self._worst: dict[bytes, _ShareTotals] = {}
+
+    def add(self, params: ChainParams, height: int, updates: Mapping[bytes, UpdateShare]) -> None:
+        """Add the next block, as in ``ShareHistory``."""
+        super().add(params, height, updates)
+        self._current = self._find_below(_SITE_LIMIT)
+        for key, totals in self._current.items():
+            if key not in self._worst or totals.lost_rounds >= self._worst[key].lost_rounds:
+                self._worst[key] = totals
+
+    def find_losses(self, params: ChainParams) -> dict[bytes, LostWeight]:
+        """Return the sites that are losing weight, and the worst ``WINDOW`` blocks of those that did so earlier."""
+        return {
+            key: _describe_loss(params, key, totals, has_ended=key not in self._current)
+            for key, totals in (self._worst | self._current).items()
+        }
+
+
+def _describe_loss(params: ChainParams, trainer: bytes, totals: _ShareTotals, *, has_ended: bool = False) -> LostWeight:
+    """Return a trainer's loss with its main cause, and whom to name under the chain's newest ``params``."""
+    cause = max(totals.losses, key=totals.losses.__getitem__)
+    typical_detail = median_low(totals.details[cause].elements())
+
     named_trainers = params.scoring.known_to_differ
-    for key, own in sorted(totals.items()):
-        if not own.is_below(limit):
-            continue
+    can_be_named = is_trust_by_evidence(params) and trainer not in named_trainers
+    naming_helps = can_be_named and cause in ("low_trust", "shortened")
 
-        cause = max(own.losses, key=own.losses.__getitem__)
-        can_be_named = is_trust_by_evidence(params) and key not in named_trainers
-        naming_helps = can_be_named and cause in ("low_trust", "shortened")
-        lost_weight = LostWeight(
-            trainer=key.hex(),
-            first=own.first,
-            last=own.last,
-            kept=own.real / own.due,
-            cause=cause,
-            explanation=_explain(cause, median_low(own.details[cause].elements())),
-            has_ended=has_ended,
-            known_to_differ=tuple(name.hex() for name in (*named_trainers, key)) if naming_helps else (),
-        )
-        yield key, lost_weight
+    return LostWeight(
+        trainer=trainer.hex(),
+        first=totals.first,
+        last=totals.last,
+        kept=totals.kept,
+        cause=cause,
+        explanation=_explain(cause, typical_detail),
+        has_ended=has_ended,
+        known_to_differ=tuple(key.hex() for key in (*named_trainers, trainer)) if naming_helps else (),
+    )

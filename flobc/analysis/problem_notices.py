@@ -554,7 +554,7 @@ class NoticeWatch:
     def list_notices(self) -> list[Notice]:
         """Return the notices that hold now."""
         recent = [symptoms for symptoms in self._recent if symptoms.height > self.height - WINDOW]
-        lost_weights = self._history.find_recent(self._params).values()
+        lost_weights = self._history.find_losses(self._params).values()
         return find_notices(recent, lost_weights, self.build_table(), is_converged=bool(self.find_convergence()))
 
     def find_convergence(self) -> bool | None:

@@ -19,7 +19,7 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal
 
-from flobc.analysis.lost_weight import LostWeight, ShareHistory, UpdateShare, read_update_shares
+from flobc.analysis.lost_weight import LostWeight, SiteShareHistory, UpdateShare, read_update_shares
 from flobc.analysis.recent_rounds import WINDOW, is_repeated
 from flobc.chain.annotations import SiteNodes
 from flobc.protocol.blocks import EMPTY_BODY, Block
@@ -50,7 +50,7 @@ Finding = Literal["misfit", "long_first_update", "lost_weight"]
 _REMARKS: dict[Finding, str] = {
     "misfit": "the model does not fit this site's data",
     "long_first_update": "its first update was far longer than the others",
-    "lost_weight": "it had far less than its share",
+    "lost_weight": "it lost weight",
 }
 
 
@@ -237,7 +237,7 @@ class SiteTotals:
         self._metrics: Mapping[str, float] = {}
         self._baselines: Mapping[str, float] = {}
         self._first_norms: Mapping[str, int] = {}
-        self._history = ShareHistory()
+        self._history = SiteShareHistory()
         self._recent: deque[BlockMeasurements] = deque(maxlen=WINDOW)
 
     def add_block(self, params: ChainParams, block: Block) -> None:
@@ -249,7 +249,7 @@ class SiteTotals:
         if self._first == 0 or measurements.height != self.height + 1:  # the first block, or the first after a gap
             self._first = measurements.height
             self._shares.clear()
-            self._history = ShareHistory()
+            self._history = SiteShareHistory()
             self._losses = {}
             self._metrics = {}
 
@@ -294,7 +294,7 @@ class SiteTotals:
         if not sites or not self.height:
             return None
 
-        losses = self._history.find_all(params)
+        losses = self._history.find_losses(params)
         rows = sorted(self._list_rows(params, sites, losses), key=lambda row: row.site)
         lost_weights = tuple(losses[key] for row in rows if (key := bytes.fromhex(row.trainer)) in losses)
         return SiteTable(self._first, self.height, tuple(rows), metric, lost_weights)

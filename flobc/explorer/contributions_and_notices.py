@@ -64,7 +64,7 @@ def read_notices(index: Index, params: ChainParams, table: SiteTable | None) -> 
 
     recent = [symptoms for symptoms in blocks if symptoms.height > index.height - WINDOW]
     is_converged = convergence.has_converged([symptoms.progress for symptoms in blocks])
-    return find_notices(recent, history.find_recent(params).values(), table, is_converged=is_converged)
+    return find_notices(recent, history.find_losses(params).values(), table, is_converged=is_converged)
 
 
 def read_convergence(index: Index) -> bool:

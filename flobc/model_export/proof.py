@@ -131,7 +131,10 @@ class ModelReport:
 
         newest_configuration = self.reconfigurations[-1].header.next_configuration if self.reconfigurations else None
         params = self.genesis.params if newest_configuration is None else newest_configuration.params
-        return self.history.totals.build_table(params, sites, self.genesis.metric_name)
+        table = self.history.totals.build_table(params, sites, self.genesis.metric_name)
+
+        # Without a study, the folder does not say whether the trainers are sites, so it gives no notices about sites.
+        return replace(table, lost_weights=()) if table is not None and self.study is None else table
 
 
 def write_blocks(reader: ChainReader, height: int, path: Path) -> None:

@@ -123,15 +123,16 @@ def test_naming_a_site_ends_the_warning_about_its_data():
 
 
 def test_the_table_remembers_weight_that_a_site_lost_before_a_calm_end():
-    calm, lost = build_measurements(), build_measurements(share=0)
-    table = build_table([calm] * 5 + [lost] * 25 + [calm] * 10)
+    calm, lost = build_measurements(), build_measurements(share=1 / 6)
+    table = build_table([calm] * 5 + [lost] * 10 + [calm] * 85)
     (warning,) = list_site_warnings(table)
     assert warning.startswith(
-        "The updates of west got 37% of the weight that its size would give in the rounds 1 to 40"
+        "The updates of west got 50% of the weight that its size would give in the rounds 6 to 15"
     )
     assert warning.endswith("start a new run or study with --known-to-differ west.")
     assert [notice.has_ended for notice in list_site_notices(table)] == [True]
-    assert list_site_warnings(build_table([calm] * 25 + [lost] * 5 + [calm] * 10)) == []
+    assert list_site_warnings(build_table([calm] * 5 + [lost] * 5 + [calm] * 90)) == []
+    assert [notice.has_ended for notice in list_site_notices(build_table([lost] * 10))] == [False]
 
 
 @pytest.mark.slow

@@ -14,8 +14,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Trainers that get less than a third of their weight: {{ $value }}."
-          description: "Their data hardly reaches the model. Their logs and flobc doctor name the cause."
+          summary: "Trainers that get far less than their weight: {{ $value }}."
+          description: "The model learns too little from their data. Their logs and flobc doctor name the cause."
           runbook: flobc docs TrainerLostWeight
       - alert: TrustConcentrated
         expr: >-

@@ -56,8 +56,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "warning", namespace: "n", release: "r"}
             exp_annotations:
-              summary: "Trainers that get less than a third of their weight: 2."
-              description: "Their data hardly reaches the model. Their logs and flobc doctor name the cause."
+              summary: "Trainers that get far less than their weight: 2."
+              description: "The model learns too little from their data. Their logs and flobc doctor name the cause."
               runbook: flobc docs TrainerLostWeight
       - eval_time: 40m
         alertname: TrainerLostWeight
