@@ -58,12 +58,12 @@ def compute_accuracy(outcome: Outcome) -> float:
 
 
 def list_named(outcome: Outcome) -> set[int]:
-    """Return the trainers with the notice ``slowed``."""
-    return {number for number in range(6) if f"trainer-{number} worked against" in " ".join(outcome.notices)}
+    """Return the trainers with the notice ``lost_weight`` or ``slowed``."""
+    return {number for number in range(6) if f"The updates of trainer-{number} " in " ".join(outcome.notices)}
 
 
 def count_notices() -> None:
-    """Print how many honest and spoiled fine-tunings get the notice. The search's known attacks take turns."""
+    """Print how many honest and spoiled fine-tunings get such a notice. The search's known attacks take turns."""
     simulator = Simulator(json.dumps(FINE_TUNING), None)
     attacks = itertools.cycle(Adaptive.search_starts)
 
@@ -71,7 +71,7 @@ def count_notices() -> None:
     spoiled = []
     for seed in NOTICE_SEEDS:
         plain = flobc.run(**FINE_TUNING["run"], **FINE_TUNING["data"], seed=seed, workers=1)
-        honest += any(row["kind"] == "slowed" for row in plain.notices)
+        honest += any(row["kind"] in ("lost_weight", "slowed") for row in plain.notices)
 
         baseline = compute_accuracy(simulator.simulate(Run("absent@0.34", "", seed, has_curve=False)))
         for options in itertools.islice(attacks, ATTACKS_PER_SEED):
@@ -82,8 +82,8 @@ def count_notices() -> None:
                 spoiled.append(list_named(outcome))
                 print(f"seed {seed}, {attack}: {lost:.0f} points lost, named {sorted(spoiled[-1])}", flush=True)
 
-    print(f"The notice names exactly the attackers in {spoiled.count({4, 5})} of {len(spoiled)} spoiled runs.")
-    print(f"It appears in {honest} of {len(NOTICE_SEEDS)} honest runs.")
+    print(f"The notices name exactly the attackers in {spoiled.count({4, 5})} of {len(spoiled)} spoiled runs.")
+    print(f"They appear in {honest} of {len(NOTICE_SEEDS)} honest runs.")
 
 
 def main() -> None:

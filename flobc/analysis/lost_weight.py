@@ -2,9 +2,9 @@
 
 Theory of operation: an update's *due* share of a round's step follows from its trainer's size. Its real share is the
 product of the due share and a few factors, all of which the block states. ``read_update_shares`` returns both shares,
-and the factor that lowered the real one most. ``ShareHistory`` sums the shares over ``WINDOW`` rounds, because an honest
-trainer's weight can dip in single ones. A round without the trainer's update does not count, and neither does anything
-that lowers all shares alike, such as the backstop.
+and the factor that lowered the real one most. ``ShareHistory`` sums the shares over ``WINDOW`` rounds, because an
+honest trainer's weight can dip in single ones. A round without the trainer's update does not count, and neither does
+anything that lowers all shares alike, such as the backstop.
 
 `flobc docs notices` has the measurements behind the thresholds.
 """

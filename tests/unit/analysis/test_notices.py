@@ -281,8 +281,9 @@ def test_a_block_without_scores_does_not_end_the_notice_of_a_stall(honest) -> No
 
 
 def test_a_slowed_training_is_reported_to_the_operator_and_the_trainers(tmp_path) -> None:
+    """Without trust, the attackers keep their weight, so no other notice names them."""
     attack = "adaptive:direction=reverse,harm=2,cover=0@0.34"
-    result = run(directory=tmp_path / "run", rounds=3, learning_rate=0.002, attack=attack, **OPTIONS)
+    result = run(directory=tmp_path / "run", rounds=3, learning_rate=0.002, attack=attack, trust="none", **OPTIONS)
     keys = [trainer.public_key for trainer in result.prepared.trainers]
     slowed = [item for item in ask_ledger(result, result.names)(keys) if item.kind == "slowed"]
     assert [item.trainer for item in slowed] == keys[4:]
@@ -489,5 +490,7 @@ def test_a_large_claim_is_reported_beside_another_notice_of_its_trainer(tmp_path
     caplog.clear()
     ShareReview(result.names, ask_ledger(result, result.names), loop, meter).on_block(ROUNDS)
     loop.posted.get(timeout=PATIENCE_S)()
-    assert sorted(line.partition(": ")[2] for line in caplog.messages) == sorted(messages)
+    logged = [line.partition(": ")[2] for line in caplog.messages]
+    for_a_running_chain = [notice.describe(Annotations(result.names)) for notice in result.list_notices()]
+    assert logged == for_a_running_chain
     assert meter.values["flobc_notices", "large_claim"] == meter.values["flobc_notices", "lost_weight"] == 1
