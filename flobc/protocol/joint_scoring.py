@@ -173,9 +173,7 @@ def estimate_noise(effects: Sequence[Effects], progress: Sequence[int]) -> int:
     return usual_size * NOISE_SHARE_PPM // (NOISE_SHARE_PPM + remaining_loss_ppm)
 
 
-def compute_evidence(
-    effects: Sequence[Effects], *, noise: int, is_distrusted: Sequence[bool], doubted: int
-) -> list[int]:
+def compute_evidence(effects: Sequence[Effects], *, noise: int, trust: Sequence[int], doubted: int) -> list[int]:
     """Return how far each scored update speaks for or against its trainer, in 1e-6 (JOINT-7).
 
     Each validator's effects become *gains*, in which a usual update has 1,000,000. So has one whose effect is far below
@@ -184,7 +182,7 @@ def compute_evidence(
     Args:
         effects: The effects for each validator.
         noise: The chain's noise level, in the unit of the effects.
-        is_distrusted: For each update, whether its trainer's trust is negative. No harm is then tolerated.
+        trust: The trust of each update's trainer before the round, in 1e-6. Harm is tolerated in proportion to it.
         doubted: The number of validators that may lie (``count_doubted``).
 
     Examples:
@@ -192,15 +190,15 @@ def compute_evidence(
 
         >>> honest = Effects(values=(90, 90, -110), usual_size=90, shared_harm=0)
         >>> liar = Effects(values=(0, 0, 1000), usual_size=0, shared_harm=0)
-        >>> compute_evidence([honest] * 3 + [liar], noise=10, is_distrusted=[False] * 3, doubted=1)
+        >>> compute_evidence([honest] * 3 + [liar], noise=10, trust=[PPM] * 3, doubted=1)
         [1000000, 1000000, -1000000]
 
         Far below the noise, the same effects say nothing against it:
 
-        >>> compute_evidence([honest] * 3 + [liar], noise=9910, is_distrusted=[False] * 3, doubted=1)
+        >>> compute_evidence([honest] * 3 + [liar], noise=9910, trust=[PPM] * 3, doubted=1)
         [1000000, 1000000, 980000]
     """
-    gains_by_validator = [_compute_gains(validator_effects, noise, is_distrusted) for validator_effects in effects]
+    gains_by_validator = [_compute_gains(validator_effects, noise, trust) for validator_effects in effects]
 
     evidence = []
     for gains in zip(*gains_by_validator, strict=True):
@@ -209,15 +207,15 @@ def compute_evidence(
     return evidence
 
 
-def _compute_gains(effects: Effects, noise: int, is_distrusted: Sequence[bool]) -> list[int]:
+def _compute_gains(effects: Effects, noise: int, trust: Sequence[int]) -> list[int]:
     """Return one validator's gain of each update, in 1e-6 and within +-``MAX_EVIDENCE`` (JOINT-7)."""
     unit = max(1, effects.usual_size + noise)
 
     gains = []
-    for effect, is_trainer_distrusted in zip(effects.values, is_distrusted, strict=True):
-        # Honest updates scatter around the shared harm by about its size. A distrusted trainer gets no tolerance, or an
-        # attacker would return as soon as the model has converged.
-        tolerance = 0 if is_trainer_distrusted else noise + effects.shared_harm
+    for effect, trainer_trust in zip(effects.values, trust, strict=True):
+        # Honest updates scatter around the shared harm by about its size. The tolerance shrinks with the trust, or an
+        # attacker would keep the weight at which its harm just passes as noise.
+        tolerance = (noise + effects.shared_harm) * max(0, min(trainer_trust, PPM)) // PPM
         gain = (effect + effects.shared_harm + tolerance) * PPM // unit
         gains.append(max(-MAX_EVIDENCE, min(gain, MAX_EVIDENCE)))
     return gains

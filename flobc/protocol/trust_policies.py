@@ -29,16 +29,10 @@ from flobc.protocol.trust import (
     compute_shares,
 )
 
-EVIDENCE_RATE_PPM = 750_000
-"""Under ``penalty``, one unit of evidence changes trust by this much (TRUST-20).
+RETURN_RATE_PPM = 500_000
+"""Under ``penalty``, trust that is not negative moves this share of its way back to 1 in each round (TRUST-20).
 
-So in its first round, an update that does twice as much harm as a usual one brings loses all weight.
-"""
-RETURN_RATE_PPM = 300_000
-"""Under ``penalty``, trust that is not negative also moves this share of its way back to 1 in each round (TRUST-20).
-
-So lasting harm costs weight in proportion, and all of it at 0.4 usual gains. Without this, honest sites with few
-classes lost all weight (ADR 103).
+So small lasting harm costs a part of the weight. Without this, honest sites with few classes lost all of it (ADR 103).
 """
 _NEWCOMER_TRUST = 500_000
 """Above 0, so that a newcomer's first update counts, and below the trust of a member."""
@@ -81,8 +75,7 @@ def apply_penalties(context: Context) -> dict[bytes, float]:
             continue
 
         distance = INITIAL_TRUST - trust if trust >= 0 else 0
-        change = (distance * RETURN_RATE_PPM + update.evidence_ppm * EVIDENCE_RATE_PPM) // PPM
-        new_trust[trainer] = (trust + change) / PPM
+        new_trust[trainer] = (trust + distance * RETURN_RATE_PPM // PPM + update.evidence_ppm) / PPM
     return new_trust
 
 

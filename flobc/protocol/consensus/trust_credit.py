@@ -42,10 +42,11 @@ def find_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
 def judge_updates(state: ChainState, updates: Body, first_pass: ScoringPass) -> dict[int, int]:
     """Return the evidence that a round's first pass gives in 1e-6, by the index of the decision (JOINT-7)."""
     entries = state.core.trust.entries
+    trust = [entries[updates.decisions[index].trainer].trust for index in updates.scored]
     evidence = compute_evidence(
         _list_effects(state, updates, first_pass),
         noise=state.core.noise_level,
-        is_distrusted=[entries[updates.decisions[index].trainer].trust < 0 for index in updates.scored],
+        trust=trust,
         doubted=count_doubted(len(state.validators)),
     )
     return dict(zip(updates.scored, evidence, strict=True))
