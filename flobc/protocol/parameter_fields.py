@@ -185,7 +185,7 @@ def show_bound(number: int) -> str:
 def compute_lower_median(values: Sequence[int]) -> int:
     """Return the median of ``values``, which must not be empty.
 
-    If there are two middle values, the lower one is the median (ROUND-10, TRUST-14).
+    If there are two middle values, the lower one is the median (ROUND-10).
     """
     return sorted(values)[(len(values) - 1) // 2]
 
