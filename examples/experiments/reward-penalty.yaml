@@ -8,7 +8,7 @@ first_seed: 101  # the study was designed with lower ones
 notes:
   - >
     The policy flobc is the prototype's, and none is the control group with equal trust. Under joint scoring, long updates are
-    shortened whatever the policy is. "alone" means --scoring alone, for which flobc and flobc_plus were made. "with names" means that
+    shortened whatever the policy is. "alone" means --scoring alone, for which flobc was made. "with names" means that
     --known-to-differ names the three unusual trainers.
   - >
     Free riders publish the last block's step again. Those that always attack publish three times the opposite of their
@@ -41,9 +41,8 @@ parts:
           - {name: penalty}
           - {name: penalty with names, simulation: {run: {known_to_differ: "site-0,site-4,site-8"}}}
           - &none {name: none, simulation: {run: {trust: none}}}
-          - {name: flobc_plus, simulation: {run: {trust: flobc_plus}}}
           - {name: flobc alone, simulation: {run: {trust: flobc, scoring: alone}}}
-          - &plus {name: flobc_plus alone, simulation: {run: {trust: flobc_plus, scoring: alone}}}
+          - &alone {name: penalty alone, simulation: {run: {scoring: alone}}}
     measures: [settled_accuracy, accuracy_gain, worst_site_accuracy, attackers_weight, attackers_trust, lowest_honest_trust]
     charts:
       - {kind: heat_map, title: After 30 rounds, measure: settled_accuracy, x: policy, y: three trainers}
@@ -60,7 +59,7 @@ parts:
           - {name: its own mix, simulation: {data: {partition: "dirichlet:0.5"}}}
           - {name: two classes, simulation: {data: {partition: "label:2", validator_partition: "label:3"}}}
       - {name: three trainers, points: [{name: are honest}, *always, *on_off]}
-      - {name: policy, points: [{name: penalty}, *none, *plus]}
+      - {name: policy, points: [{name: penalty}, *none, *alone]}
     measures: [settled_accuracy, accuracy_gain, attackers_weight, attackers_trust]
     charts:
       - {kind: heat_map, title: After 30 rounds, measure: settled_accuracy, x: policy, y: three trainers, panels: each trainer has}
@@ -73,7 +72,7 @@ parts:
       data: {partition: shared}
       attacks: {trainers: ["noise_ramp:step=0.0545"]}
     axes:
-      - {name: policy, key: run.trust, values: [none, flobc, flobc_plus]}
+      - {name: policy, key: run.trust, values: [none, flobc]}
     measures: [settled_accuracy, accuracy_gain, highest_trust, lowest_trust]
     charts:
       - {kind: trust, title: Trust by round; trainer 0 adds no noise, panels: policy}
@@ -88,10 +87,10 @@ answer:
     measure: accuracy_gain
     of: {three trainers: are honest, policy: flobc alone}
     at_most: -15
-  - claim: Scoring alone with flobc_plus is often best, but loses more than 5 points if honest trainers have only two classes each.
+  - claim: Scoring alone loses more than 5 points if honest trainers have only two classes each.
     part: labels
     measure: accuracy_gain
-    of: {each trainer has: two classes, three trainers: are honest, policy: flobc_plus alone}
+    of: {each trainer has: two classes, three trainers: are honest, policy: penalty alone}
     at_most: -5
 paper:
   - claim: With the published policy flobc, the model is more accurate than in the control group.
