@@ -19,7 +19,7 @@ parts:
   - name: one
     target: 50
     axes:
-      - {name: trust, key: run.trust, values: [none, flobc_plus]}
+      - {name: trust, key: run.trust, values: [none, penalty]}
     measures: [final_accuracy, target_round, payload_kb, seconds, lowest_trust]
     charts:
       - {kind: curves, title: By round, x: round, lines: trust}

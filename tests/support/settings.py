@@ -17,7 +17,7 @@ from flobc.research.simulation.runner import run_chain
 
 SIMPLE = ChainParams(
     sync=SyncParams(scheme="bap"),
-    trust=TrustParams(policy="flobc_plus"),
+    trust=TrustParams(policy="penalty"),
     weights=WeightParams(weight_by="equal", max_weight_ppm=500_000),
     scoring=ScoringParams(mode="alone", accept_tolerance=20_000),
     aggregation=AggregationParams(norm_factor_ppm=4_000_000),

@@ -1,8 +1,5 @@
-import pytest
-
-from tests.support.tables import SPEC, TABLES, render
+from tests.support.tables import PAGE, render
 
 
-@pytest.mark.parametrize("page", sorted(TABLES))
-def test_tables_in_the_spec_are_what_the_code_says(page):
-    assert render(page) == (SPEC / page).read_text(encoding="utf-8"), "run python -m tests.support.tables"
+def test_the_table_of_the_specification_is_what_the_code_computes() -> None:
+    assert render() == PAGE.read_text(encoding="utf-8"), "run python -m tests.support.tables"
