@@ -1,6 +1,6 @@
-"""Measure what searched attacks cost under the default rules, and whether a notice names the attackers.
+"""Measure what searched attacks cost under the default rules, and whom the notices name.
 
-It needs Fashion-MNIST and the extra ``operator``. Each part takes a few minutes. Seeds below 300 were used for tuning.
+It needs Fashion-MNIST and the extra ``operator``. Each part takes some minutes. Seeds below 1000 were used for tuning.
 """
 
 from __future__ import annotations
@@ -10,14 +10,21 @@ import itertools
 import json
 import statistics
 import tempfile
+from collections import defaultdict
 from typing import Any
 
 import flobc
+from flobc.analysis.lost_weight import read_update_shares
+from flobc.analysis.problem_notices import NoticeWatch
+from flobc.learning.tasks import get_task
 from flobc.research.attacks.adaptive import Adaptive
 from flobc.research.experiments.attack_search.runs import LAST_ROUNDS, Outcome, Run, Simulator
+from flobc.research.simulation.run_result import RunResult
+from flobc.research.simulation.runner import run_trial
+from flobc.research.simulation.scenario_loader import read_simulation
 
-SEARCH_SEED = 300
-NOTICE_SEEDS = range(401, 421)
+SEARCH_SEED = 1001
+NOTICE_SEEDS = range(1001, 1021)
 ATTACKS_PER_SEED = 4
 SPOILED_POINTS = 10
 FINE_TUNING: dict[str, Any] = {
@@ -35,8 +42,24 @@ FEW_CLASSES = {
     "training": {"steps": 8, "batch_size": 32},
     "data": {"partition": "label:2", "validator_partition": "label:3"},
 }
-SEARCHES = {"fine-tuning": (FINE_TUNING, "34%", "0%"), "liar": (FEW_CLASSES, "30%", "25%")}
+SEARCHES = {"fine-tuning": (FINE_TUNING, "34%", "25%"), "liar": (FEW_CLASSES, "30%", "25%")}
 """Each chain, with its shares of attackers and of lying validators."""
+
+HONEST_ROUNDS = 300
+SGD = {"optimizer": "sgd", "learning_rate": 0.2, "steps": 4}
+SMALL_SHARDS = {"run": {"task": "digits:mlp", "trainers": 10}, "attacks": {"trainers": ["absent@[4,5,6,7,8,9]"]}}
+LARGE_SHARDS = {"run": {"task": "fashion-mnist:small", "trainers": 4}, "training": {"steps": 8, "batch_size": 32}}
+HONEST_CHAINS: dict[str, dict[str, Any]] = {
+    "small shards, Adam": SMALL_SHARDS,
+    "small shards, SGD": SMALL_SHARDS | {"training": SGD},
+    "large shards": LARGE_SHARDS,
+    "large shards, own mix of labels": LARGE_SHARDS | {"data": {"partition": "dirichlet:0.5"}},
+    "late joiners": {
+        "run": {"task": "digits:mlp", "trainers": 6, "admission": "open"},
+        "training": SGD,
+        "churn": {"events": [{"at": "100s", "what": "join", "trainers": [4, 5]}]},
+    },
+}
 
 
 def search(part: str, trials: int, seeds: int) -> None:
@@ -86,15 +109,54 @@ def count_notices() -> None:
     print(f"They appear in {honest} of {len(NOTICE_SEEDS)} honest runs.")
 
 
+def list_accused(result: RunResult) -> set[bytes]:
+    """Return the trainers that a notice named after any block of a run."""
+    watch = NoticeWatch(result.prepared.genesis.params)
+    accused: set[bytes] = set()
+    for block in result.blocks:
+        watch.add(block)
+        accused.update(key for notice in watch.list_notices() for key in notice.parties)
+    return accused
+
+
+def compute_smallest_share(result: RunResult) -> float:
+    """Return the smallest part of its due share that any trainer got in the second half of a run."""
+    due_shares: dict[bytes, float] = defaultdict(float)
+    real_shares: dict[bytes, float] = defaultdict(float)
+    for block in result.blocks[len(result.blocks) // 2 :]:
+        for trainer, update in read_update_shares(result.prepared.genesis.params.weights, block).items():
+            due_shares[trainer] += update.due
+            real_shares[trainer] += update.real
+    return min(real_shares[trainer] / due_shares[trainer] for trainer in due_shares)
+
+
+def run_honest_chains() -> None:
+    """Print for long runs without an attacker whether a trainer was ever accused, or lost its share."""
+    combinations = itertools.product((1, 2, 4, 4), HONEST_CHAINS.items())
+    for seed, (validators, (name, chain)) in zip(NOTICE_SEEDS, combinations, strict=True):
+        run = chain["run"] | {"validators": validators, "rounds": HONEST_ROUNDS, "seed": seed, "encryption": False}
+        simulation = read_simulation(name, json.dumps(chain | {"run": run}))
+        result, _ = run_trial(simulation, get_task(simulation.settings.task), tests_from=HONEST_ROUNDS)
+
+        passes = statistics.mean(len(block.body.passes) for block in result.blocks)
+        print(
+            f"{name}, {validators} validators, seed {seed}: {len(result.blocks)} rounds of {passes:.2f} passes, "
+            f"{len(list_accused(result))} accused, smallest share {compute_smallest_share(result):.2f}",
+            flush=True,
+        )
+
+
 def main() -> None:
     """Run one part."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("part", choices=("notices", *SEARCHES))
+    parser.add_argument("part", choices=("honest", "notices", *SEARCHES))
     parser.add_argument("--trials", type=int, default=100, help="attacks that a search tries")
     parser.add_argument("--seeds", type=int, default=3, help="other seeds with which it repeats the worst")
     options = parser.parse_args()
 
-    if options.part == "notices":
+    if options.part == "honest":
+        run_honest_chains()
+    elif options.part == "notices":
         count_notices()
     else:
         search(options.part, options.trials, options.seeds)
