@@ -31,7 +31,7 @@ _LIMIT = 1 / 3
 Trainers with few classes often get only half of theirs, and the other trainers with these classes make up for it.
 """
 _SITE_LIMIT = 0.6
-"""The same for a site, whose data no other trainer has. Ordinary sites kept 0.95, and rotated ones at most 0.52."""
+"""The same for a site, whose data no other trainer has. Ordinary sites kept 0.95, and rotated ones about half."""
 
 Cause = Literal["low_trust", "low_score", "fault", "duplicate", "shortened", "late", "rule"]
 _REJECTIONS: dict[Reason, Cause] = {
@@ -309,9 +309,11 @@ class SiteShareHistory(ShareHistory):
 
     def find_losses(self, params: ChainParams) -> dict[bytes, LostWeight]:
         """Return the sites that are losing weight, and the worst ``WINDOW`` blocks of those that did so earlier."""
+        # For a site that is named already, an earlier loss leaves nothing to do.
+        earlier = {key: totals for key, totals in self._worst.items() if key not in params.scoring.known_to_differ}
         return {
             key: _describe_loss(params, key, totals, has_ended=key not in self._current)
-            for key, totals in (self._worst | self._current).items()
+            for key, totals in (earlier | self._current).items()
         }
 
 

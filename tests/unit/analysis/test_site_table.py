@@ -133,6 +133,7 @@ def test_the_table_remembers_weight_that_a_site_lost_before_a_calm_end():
     assert [notice.has_ended for notice in list_site_notices(table)] == [True]
     assert list_site_warnings(build_table([calm] * 5 + [lost] * 5 + [calm] * 90)) == []
     assert [notice.has_ended for notice in list_site_notices(build_table([lost] * 10))] == [False]
+    assert list_site_warnings(build_table([lost] * 10 + [calm] * 10, set_known_to_differ(PARAMS, [WEST]))) == []
 
 
 @pytest.mark.slow
