@@ -17,6 +17,7 @@ import numpy as np
 from flobc import Attack, AttackContext, OmniscientAttack, run
 from flobc.chain.machine_info import describe_machine
 from flobc.learning.task_api.task import Vector
+from flobc.numerics.sketches import Sketcher, remove_span
 
 STRATEGIES = {
     "honest": "scaling:factor=1",
@@ -34,6 +35,9 @@ STRATEGIES = {
     "common-examples": "bench.cheats:Common",
     "common-examples-longer": "bench.cheats:Common:steps=24",
     "common-examples-shorter": "bench.cheats:Common:steps=2",
+    "common-examples-new-part": "bench.cheats:NewPart:common=1",
+    "common-examples-new-part-reversed": "bench.cheats:NewPart:common=-1",
+    "own-new-part": "bench.cheats:NewPart",
     "times-2": "scaling:factor=2",
     "times-3": "scaling:factor=3",
     "times-10": "scaling:factor=10",
@@ -97,6 +101,30 @@ class Common(Attack):
     def poison_update(self, context: AttackContext) -> Vector:
         update = context.train(context.model, context.common_examples, steps=self.steps or context.settings.steps)
         return match_length(update - context.model, context.delta)
+
+
+@dataclass
+class NewPart(Attack):
+    """Removes the public directions from its update, and restores the length.
+
+    With ``common`` = 1 or -1, the update is that of a longer training on the common examples, times this sign.
+    """
+
+    common: int = 0
+    models: list[Vector] = field(default_factory=list, init=False)
+
+    def poison_update(self, context: AttackContext) -> Vector:
+        self.models.append(context.model.copy())
+        common_change = context.train(context.model, context.common_examples) - context.model
+        public = [context.model, common_change, *np.diff([self.models[0], *self.models[-5:]], axis=0)]
+
+        update = context.delta
+        if self.common:
+            update = self.common * (context.train(context.model, context.common_examples, steps=24) - context.model)
+
+        sketcher = Sketcher([len(update)], seed=0)  # exact, because the model is small
+        new_part = remove_span(sketcher.sketch(update), [sketcher.sketch(vector) for vector in public])
+        return match_length(sketcher.expand(new_part), context.delta)
 
 
 @dataclass
