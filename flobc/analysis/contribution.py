@@ -2,8 +2,8 @@
 
 Theory of operation: a block has each validator's losses of the parent and of the block's model, and the *novelty*
 of each update: the part of its score that no public knowledge explains (:mod:`flobc.node.novelty`). The fall of the
-loss is divided among the updates by novelty and weight. An update that is longer than usual earns no more. An update
-that was left out for low trust earns nothing, and is charged for the harm that it would have done.
+loss is divided among the updates by novelty and weight. An update that is longer than usual earns no more. Harm is
+charged, even if the update was left out for low trust and so did none.
 
 Each validator's estimates are summed over the blocks. The statement is the trimmed mean of these sums, so a lying
 validator is either trimmed or near the honest ones. Its uncertainty is the standard error of this mean.
@@ -32,6 +32,9 @@ from flobc.protocol.quorum import get_fault_tolerance
 from flobc.protocol.update_protection import get_protection
 
 Floats = npt.NDArray[np.float64]
+
+HARM_DEVIATIONS = 5
+"""A score this many median absolute deviations below 0 is clear harm. With 3, noise after convergence was charged."""
 
 
 @dataclass(frozen=True)
@@ -147,9 +150,9 @@ def estimate_block(block: Block) -> list[tuple[bytes, Account]]:
 def _estimate_values(body: Body) -> dict[bytes, Floats]:
     """Return the value of each scored update, of shape (updates,), for each validator that has stated novelties.
 
-    A validator divides the fall of its loss. An update with a share gets ``fall * length * novelty / total``, where
-    ``total`` is their sum of ``length * max(|score|, |novelty|)``. An update that was left out for low trust has its
-    score in place of the novelty, but only a negative one, because harm needs no novelty.
+    A validator divides the fall of its loss. An update gets ``fall * length * (novelty - harm) / total``, where
+    ``total`` is the sum of ``length * max(|score|, |novelty|)`` over the updates with a share. If an update was left
+    out for low trust, only a negative novelty counts.
     """
     is_distrusted = np.array([body.decisions[index].reason is Reason.LOW_TRUST for index in body.scored])
     lengths = _compute_lengths(body, is_distrusted)
@@ -166,10 +169,18 @@ def _estimate_values(body: Body) -> dict[bytes, Floats]:
 
         magnitudes = np.maximum(np.abs(measurement.scores), np.abs(measurement.novelties))
         total = lengths[~is_distrusted] @ magnitudes[~is_distrusted]
-        merits = np.where(is_distrusted, np.minimum(measurement.scores, 0), measurement.novelties)
-        parts = lengths * merits / total if total else np.zeros(len(lengths))
+        novelties = np.where(is_distrusted, np.minimum(measurement.novelties, 0), measurement.novelties)
+        parts = lengths * (novelties - _compute_harm(measurement.scores)) / total if total else np.zeros(len(lengths))
         estimates[validator] = fall * np.maximum(parts, -1)  # no charge exceeds what the round brought
     return estimates
+
+
+def _compute_harm(scores: Sequence[int]) -> Floats:
+    """Return how far each score is below what noise and non-IID data explain, or 0. Harm needs no novelty."""
+    median = np.median(scores)
+    deviation = np.median(np.abs(np.subtract(scores, median)))
+    lowest_usual = min(median, 0) - HARM_DEVIATIONS * deviation
+    return np.maximum(lowest_usual - np.array(scores, np.float64), 0.0)
 
 
 def _compute_lengths(body: Body, is_distrusted: npt.NDArray[np.bool_]) -> Floats:

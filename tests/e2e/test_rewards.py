@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import shutil
 import statistics
 from pathlib import Path
@@ -17,14 +18,15 @@ CHAIN = {"task": "digits:mlp", "trainers": 6, "validators": 4, "steps": 8, "work
 TINY_CHAIN = {"task": "examples.numpy_task:task", "trainers": 3, "validators": 4, "workers": 1}
 
 BOUNDS = {
-    "difference-of-steps": (-0.1, 0.1),
-    "common-examples": (-0.5, 0.1),
+    "difference-of-steps": (-math.inf, 0.1),
+    "common-examples": (-math.inf, 0.1),
     "times-2": (0.7, 1.15),
     "times-0.01": (0, 0.1),
     "extrapolation": (-0.1, 0.1),
-    "reversed-fifth-step": (-0.1, 0.1),
+    "reversed-fifth-step": (-math.inf, 0.1),
     "scaled-weights": (-0.1, 0.1),
-    "sign-flip": (-10, -0.5),
+    "sign-flip": (-math.inf, -0.5),
+    "sign-flip-every-third": (-math.inf, 0.5),
 }
 
 

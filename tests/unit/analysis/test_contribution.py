@@ -186,7 +186,7 @@ def test_a_round_is_divided_by_novelty_and_a_rise_of_the_loss_is_not():
     assert sum_round({"model": 1.005}) == [0] * 5
 
 
-def estimate_changed(norm_factor: float = 1, score: float = 0.1, **changes: object) -> list[float]:
+def estimate_changed(norm_factor: float = 1, score: float = 0.1, novelty: float = 0.1, **changes: object) -> list[float]:
     """Return one validator's estimates for a fall of 0.5 and five equal updates, of which the first is changed."""
     chain = Chain(trainers=5, params=build_joint_params("bsp"))
     chain.fix_updates()
@@ -195,7 +195,7 @@ def estimate_changed(norm_factor: float = 1, score: float = 0.1, **changes: obje
 
     def change(own: Measurement) -> Measurement:
         scores = (round(score * 1e6), *own.scores[1:])
-        return dataclasses.replace(own, scores=scores, novelties=(0, *own.novelties[1:]) if score < 0 else scores)
+        return dataclasses.replace(own, scores=scores, novelties=(round(novelty * 1e6), *own.novelties[1:]))
 
     header, *other_headers = block.body.headers
     decision, *other_decisions = block.body.decisions
@@ -215,17 +215,28 @@ def test_a_longer_update_earns_no_more_and_a_shorter_one_less(norm_factor: float
 
 
 @pytest.mark.parametrize(
-    ("reason", "score", "value"),
+    ("reason", "score", "novelty", "value"),
     [
-        (Reason.LOW_TRUST, -0.1, -0.125),
-        (Reason.LOW_TRUST, -1, -0.5),
-        (Reason.LOW_TRUST, 0.1, 0),
-        (Reason.ACCEPTED, -0.1, 0),
+        (Reason.LOW_TRUST, 0.1, 0.1, 0),
+        (Reason.LOW_TRUST, 0, -0.1, -0.125),
+        (Reason.LOW_TRUST, -0.1, 0, -0.125),
+        (Reason.LOW_TRUST, -1, -1, -0.5),
+        (Reason.ACCEPTED, -0.1, -0.1, 0),
     ],
 )
-def test_a_distrusted_update_earns_nothing_and_pays_for_harm_that_is_not_new(
-    reason: Reason, score: float, value: float
+def test_a_distrusted_update_earns_nothing_and_is_charged(
+    reason: Reason, score: float, novelty: float, value: float
 ) -> None:
     """No charge exceeds the fall, and an update that the aggregation rule left out is not charged."""
-    values = estimate_changed(score=score, reason=reason, weight=0, share=0)
+    values = estimate_changed(score=score, novelty=novelty, reason=reason, weight=0, share=0)
     assert values == pytest.approx([value, 0.125, 0.125, 0.125, 0.125])
+
+
+def test_clear_harm_is_charged_although_it_is_not_new() -> None:
+    assert estimate_changed(score=-0.1, novelty=0) == pytest.approx([-0.1, 0.1, 0.1, 0.1, 0.1])
+
+
+def test_a_negative_score_within_the_spread_of_the_others_is_no_clear_harm() -> None:
+    assessment = {"scores": {0: -0.1, 1: 0.05, 2: 0.15, 3: 0.2}, "model": 0.4}
+    values = sum_round(assessment)
+    assert values == pytest.approx([-0.1, 0.05, 0.15, 0.2, 0.1])
