@@ -164,9 +164,15 @@ class References:
         whole_round = self._get_settings(height, training)
         seed = derive_seed(0, "common", height)
 
-        # A validator trains for one epoch, so the examples are repeated as often as a trainer would see them.
+        # A validator trains for one epoch, so the examples are repeated about as often as a trainer would see them.
+        # Each must count equally, because training on the others would pass as new.
         count = (whole_round.steps or 0) * whole_round.batch_size or (whole_round.epochs or 1) * len(common)
-        rows = np.resize(np.arange(len(common)), min(count, self._sample_size or count, REFERENCE_EXAMPLES))
+        repetitions = max(1, min(count, REFERENCE_EXAMPLES) // len(common))
+        rows = np.tile(np.arange(len(common)), repetitions)
+        if whole_round.steps and self._sample_size is None:
+            batch_size = math.ceil(min(len(rows), REFERENCE_EXAMPLES) / whole_round.steps)
+            whole_round = replace(whole_round, batch_size=batch_size)
+
         try:
             return self._train_within_budget(model, common[rows], whole_round, seed)
         except (TransientError, WorkerDied):

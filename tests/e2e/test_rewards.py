@@ -14,7 +14,9 @@ from bench.cheats import STRATEGIES
 from flobc.analysis.contribution_statement import describe_range, read_statement
 from tests.support.selection import slow_except
 
-CHAIN = {"task": "digits:mlp", "trainers": 6, "validators": 4, "steps": 8, "workers": 1, "encryption": False}
+TASK = "synthetic:examples=12000,features=100,classes=10"
+"""Validators have far more than the common examples, so that something is left which is not public."""
+CHAIN = {"task": TASK, "common_examples": "from-data", "trainers": 6, "validators": 4, "steps": 8, "workers": 1}
 TINY_CHAIN = {"task": "examples.numpy_task:task", "trainers": 3, "validators": 4, "workers": 1}
 
 BOUNDS = {

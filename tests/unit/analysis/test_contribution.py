@@ -186,12 +186,17 @@ def test_a_round_is_divided_by_novelty_and_a_rise_of_the_loss_is_not():
     assert sum_round({"model": 1.005}) == [0] * 5
 
 
-def estimate_changed(norm_factor: float = 1, score: float = 0.1, novelty: float = 0.1, **changes: object) -> list[float]:
-    """Return one validator's estimates for a fall of 0.5 and five equal updates, of which the first is changed."""
+def play_equal_round() -> Block:
+    """Return a block with five equal updates, in which the loss falls by 0.5."""
     chain = Chain(trainers=5, params=build_joint_params("bsp"))
     chain.fix_updates()
     chain.assess(model=0.5)
-    block = chain.commit()
+    return chain.commit()
+
+
+def estimate_changed(norm_factor: float = 1, score: float = 0.1, novelty: float = 0.1, **changes: object) -> list[float]:
+    """Return one validator's estimates for a round of equal updates, of which the first is changed."""
+    block = play_equal_round()
 
     def change(own: Measurement) -> Measurement:
         scores = (round(score * 1e6), *own.scores[1:])
@@ -237,6 +242,8 @@ def test_clear_harm_is_charged_although_it_is_not_new() -> None:
 
 
 def test_a_negative_score_within_the_spread_of_the_others_is_no_clear_harm() -> None:
-    assessment = {"scores": {0: -0.1, 1: 0.05, 2: 0.15, 3: 0.2}, "model": 0.4}
-    values = sum_round(assessment)
-    assert values == pytest.approx([-0.1, 0.05, 0.15, 0.2, 0.1])
+    scores = (-100_000, 50_000, 150_000, 200_000, 100_000)
+    block = play_equal_round()
+    validator = block.header.validators[0]
+    block = change_losses(block, validator, lambda own: dataclasses.replace(own, scores=scores, novelties=(0,) * 5))
+    assert [account.values[0] for _, account in estimate_block(block)] == [0] * 5
