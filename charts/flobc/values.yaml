@@ -40,7 +40,7 @@ rounds: 0
 
 # The machine learning task and the chain's rules. Task and seed are fixed for the life of a chain.
 chain:
-  # The trust policy: penalty, flobc_plus, flobc, none, or a plug-in. "" means what `flobc run` chooses, usually penalty.
+  # The trust policy: penalty, flobc, none, or a plug-in. "" means what `flobc run` chooses, usually penalty.
   # It can change while the chain trains.
   trust: ""
   # The synchronisation scheme: bsp, ssp, bap, adaptive, or a plug-in. "" means what `flobc run` chooses, usually bsp. It

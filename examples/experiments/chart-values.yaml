@@ -2,12 +2,11 @@
 title: Values for three situations
 question: >
   For three situations, the ratio, the trust policy and the synchronisation were chosen by the page "Choose values" alone,
-  before any of these runs. Does another value for one of them give a better model in the same time?
+  before any of these runs. Does another ratio or synchronisation give a better model in the same time?
 seeds: 5
 first_seed: 201  # the page's studies have lower ones
 notes:
   - The task and the times are those of the experiment sync. All training data is divided among the trainers of each ratio.
-  - Those times were measured with joint scoring, so the times of scoring alone are assumed. It can be slower than here.
   - A choice counts as confirmed if no other row is more than 1 point better.
 simulation:
   run: {task: "fashion-mnist:small", rounds: 1000, time_limit: 2min, round_timeout: 6s, encryption: false}
@@ -28,7 +27,6 @@ parts:
         points:
           - {name: chosen}
           - {name: "6:3", simulation: {run: {trainers: 6, validators: 3}}}
-          - &plus {name: flobc_plus alone, simulation: {run: {trust: flobc_plus, scoring: alone}}}
           - {name: bsp, simulation: {run: {sync: bsp}}}
           - &bap {name: bap, simulation: {run: {sync: bap}}}
     measures: &measures [settled_accuracy, accuracy_gain, height, trainings]
@@ -45,7 +43,6 @@ parts:
         points:
           - {name: chosen}
           - {name: "1:4", simulation: {run: {trainers: 1, validators: 4}}}
-          - *plus
           - &ssp {name: ssp, simulation: {run: {sync: ssp}}}
           - *bap
     measures: *measures
@@ -56,7 +53,7 @@ parts:
     fixed_time: true
     baseline: *chosen
     simulation:
-      run: {trainers: 12, validators: 4, trust: flobc_plus, scoring: alone, sync: bsp}
+      run: {trainers: 12, validators: 4, trust: penalty, sync: bsp}
       data: {partition: "dirichlet:0.5"}
       attacks: {trainers: ["label_flip@[0,1,2]"], validators: ["collusion@[0]"]}
     axes:
@@ -65,11 +62,10 @@ parts:
           - {name: chosen}
           - {name: "15:1", simulation: {run: {trainers: 15, validators: 1}}}
           - {name: "9:7", simulation: {run: {trainers: 9, validators: 7}}}
-          - {name: penalty, simulation: {run: {trust: penalty, scoring: joint}}}
           - *ssp
     measures: *measures
     charts:
-      - {kind: curves, title: "Sixteen machines, with 12:4, flobc_plus alone and bsp chosen", x: time, lines: values}
+      - {kind: curves, title: "Sixteen machines, with 12:4, penalty and bsp chosen", x: time, lines: values}
 answer:
   - claim: For nine machines with a slow trainer and a failing validator, no tried value beats 5:4, penalty and ssp by a point.
     part: hospitals
@@ -83,7 +79,7 @@ answer:
     over: values
     less: *chosen
     at_most: 1
-  - claim: For sixteen machines with attackers and a liar, none beats 12:4, flobc_plus with scoring alone, and bsp by a point.
+  - claim: For sixteen machines with attackers and a liar, none beats 12:4, penalty and bsp by a point.
     part: open
     measure: settled_accuracy
     over: values

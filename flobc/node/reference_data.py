@@ -1,6 +1,6 @@
 """The examples on which a validator trains its reference: its own, made alike to other validators' (JOINT-3).
 
-Theory of operation: a validator that lacks a class fills up each class to ten examples with the chain's common
+Theory of operation: a validator that lacks a class fills up each class to 20 examples with the chain's common
 examples. Every validator then repeats or leaves out examples until its classes have the agreed shares. So all judge an
 update by all classes, and a liar finds no honest validator that agrees with it. Losses and metrics never use this.
 
@@ -31,7 +31,7 @@ _TEST_STEPS = 40
 _TEST_EXAMPLES = 512
 """The steps use at most this many examples, which are read into memory."""
 _HELD_OUT_PER_CLASS = 20
-"""More examples of a class would hardly sharpen the comparison with ten common ones."""
+"""More examples of a class would hardly sharpen the comparison with 20 common ones."""
 _DEVIATIONS = 3.0
 """True common examples exceed this in about one of 1,000 tests."""
 

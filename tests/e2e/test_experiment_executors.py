@@ -19,7 +19,7 @@ from tests.e2e.test_experiments import read_trials, write
 from tests.support.dying_task import EXIT_CODE
 from tests.support.experiments import TINY
 
-AXIS = "{name: trust, key: run.trust, values: [none, flobc_plus]}"
+AXIS = "{name: trust, key: run.trust, values: [none, penalty]}"
 WITHOUT_CHARTS = TINY[: TINY.index("    charts:")]
 
 

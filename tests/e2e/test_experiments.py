@@ -45,14 +45,14 @@ def test_an_experiment_from_file_to_page(tmp_path: Path, capsys: pytest.CaptureF
     assert [claim["outcome"] for claim in actual["claims"]] == ["met"]
 
     page = (output / "report.md").read_text()
-    for words in ("# Tiny", "| It learns. |", "**met**", "| flobc_plus |", "one-4.png", "seeds 1 to 2", "FLoBC"):
+    for words in ("# Tiny", "| It learns. |", "**met**", "| penalty |", "one-4.png", "seeds 1 to 2", "FLoBC"):
         assert words in page
     assert {path.name for path in output.glob("*.png")} == {f"one-{number}.png" for number in range(1, 5)}
     assert all((output / f"one-{number}.svg").read_bytes().startswith(b"<?xml") for number in range(1, 5))
 
     rows = list(csv.DictReader(io.StringIO((output / "report.csv").read_text())))
     trials = list(csv.DictReader(io.StringIO((output / "trials.csv").read_text())))
-    assert [row["point"] for row in rows] == ["none", "flobc_plus"]
+    assert [row["point"] for row in rows] == ["none", "penalty"]
     for row in rows:
         values = [float(trial["final_accuracy"]) for trial in trials if trial["point"] == row["point"]]
         assert float(row["final_accuracy"]) == pytest.approx(sum(values) / len(values))
@@ -126,7 +126,7 @@ def test_a_failed_trial_is_reported_and_retried(
 ) -> None:
     """One point of two fails: the other is stored, the page names the failure, and the exit code is 1."""
     axis = f"{{name: bad, simulation: {{run: {{task: 'tests.support.dying_task:{task}'}}}}}}"
-    old = "{name: trust, key: run.trust, values: [none, flobc_plus]}"
+    old = "{name: trust, key: run.trust, values: [none, penalty]}"
     text = TINY.replace(old, f"{{name: trust, points: [{{name: good}}, {axis}]}}").replace("seeds: 2", "seeds: 1")
     output = tmp_path / "out"
 

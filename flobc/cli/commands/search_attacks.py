@@ -48,7 +48,7 @@ _CHAIN_OPTIONS = ("--task", "--data", "--trainers", "--validators", "--rounds", 
 @option(
     "--validator-family",
     NAME,
-    "the same for lying validators (default: collusion, inflation and deflation)",
+    "the same for lying validators (default: collusion, adaptive, inflation and deflation)",
     multiple=True,
     section=_SEARCH,
 )

@@ -100,7 +100,7 @@ def build_common_examples(pool: Examples, seed: int) -> CommonExamples:
 
     Examples:
         >>> build_common_examples(Examples(np.zeros((40, 3)), [0] * 32 + [1] * 8), seed=0).describe()
-        '18 examples of 2 classes, with shares from 20 % to 80 %'
+        '28 examples of 2 classes, with shares from 20 % to 80 %'
     """
     if not has_classes(pool):
         raise UsageError(

@@ -33,7 +33,7 @@ def find_key(parameter: str) -> str | None:
     """Return the key under which a scenario holds a parameter of the chain, such as ``run.sync``, or None."""
     if parameter == "data_dir":
         return "data.directory"
-    if parameter in ("partition", "validator_partition"):
+    if parameter in ("partition", "validator_partition", "common_examples"):
         return f"data.{parameter}"
     if parameter in _RunParameters.model_fields:
         return f"run.{parameter}"
@@ -56,10 +56,11 @@ class TrainingScenario(_TrainingParameters):  # type: ignore[misc,valid-type]
 
 
 class DataScenario(FileModel):
-    """How the training and validation data are split, and the directory of the data sets."""
+    """How the training and validation data are split, the source of common examples, and the data's directory."""
 
     partition: Annotated[str | None, parsed(PARAMETERS["partition"].kind)] = None
     validator_partition: Annotated[str | None, parsed(PARAMETERS["validator_partition"].kind)] = None
+    common_examples: Annotated[str | None, parsed(PARAMETERS["common_examples"].kind)] = None
     directory: Annotated[Path | None, parsed(PARAMETERS["data_dir"].kind)] = None
 
 

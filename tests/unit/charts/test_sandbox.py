@@ -41,9 +41,9 @@ def list_trainer_sets(items: list[Item]) -> dict[str, tuple[int, int | None]]:
 
 
 def test_the_three_rules_reach_the_chain() -> None:
-    chain = {"trust": "flobc_plus:rate=50%", "sync": "ssp", "roundTimeout": "1.5s", "options": ["--codec", "sign"]}
+    chain = {"trust": "flobc", "sync": "ssp", "roundTimeout": "1.5s", "options": ["--codec", "sign"]}
     given = parse_parameters(["ops", "genesis", "--dir", "chain", *list_genesis_arguments({"chain": chain})])
-    expected = {"trust": "flobc_plus:rate=50%", "sync": "ssp", "round_timeout": 1500, "codec": "sign"}
+    expected = {"trust": "flobc", "sync": "ssp", "round_timeout": 1500, "codec": "sign"}
     assert expected.items() <= given.items()
 
 
@@ -62,9 +62,9 @@ def test_names_of_plug_ins_are_valid(values: Item) -> None:
 @pytest.mark.parametrize(
     ("values", "words"),
     [
-        ({"chain": {"trust": "penalti"}}, "chain.trust is penalti, which does not exist; use one of flobc, flobc_plus"),
+        ({"chain": {"trust": "penalti"}}, "chain.trust is penalti, which does not exist; use one of flobc, none"),
         ({"chain": {"sync": "sspp"}}, "chain.sync is sspp, which does not exist"),
-        ({"chain": {"trust": "flobc_plus:rat=1"}}, "flobc_plus has no option rat; use rate"),
+        ({"chain": {"trust": "penalty:rate=1"}}, "penalty has no option rate"),
         ({"chain": {"roundTimeout": "30"}}, "chain/roundTimeout"),
         ({"chain": {"roundTimeout": "300ms"}, "trainers": {"minIntervalMs": 1000}}, "raise chain.roundTimeout"),
         ({"chain": {"sync": "ssp", "options": ["--sync=bsp"]}}, "chain.sync is ssp, but chain.options contains --sync"),

@@ -90,7 +90,7 @@ BAD = [
     ("run --majority-ratio 1.5", "a share from 0.0001% to 100%"),
     ("run --round-timeout 20S", "did you mean 20s?"),
     ("run --max-staleness never", "a whole number or unbounded"),
-    ("run --trust flobc+", "did you mean"),
+    ("run --trust flobc+", "did you mean 'flobc'?"),
     ("run --aggregator medain", "did you mean 'median'?"),
     ("run --codec int4", "must be one of"),
     ("run --learning-rate nan", "a number above 0"),

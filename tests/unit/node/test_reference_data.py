@@ -33,7 +33,7 @@ def test_a_validator_fills_the_classes_that_it_lacks_and_gives_all_their_agreed_
     common = replace(COMMON, counts=np.array([5, 1, 1, 1, 1, 1]))
     sample = ReferenceData(TASK, GENESIS, TWO_CLASSES, common).draw(512, seed=1)
 
-    assert np.bincount(sample.labels).tolist() == [50, 10, 10, 10, 10, 10]
+    assert np.bincount(sample.labels).tolist() == [100, 20, 20, 20, 20, 20]
     assert list_rows(sample[np.flatnonzero(sample.labels < 2)]) <= list_rows(TWO_CLASSES)
     assert list_rows(sample[np.flatnonzero(sample.labels >= 2)]) == list_rows(
         COMMON.examples[np.flatnonzero(LABELS >= 2)]
@@ -46,7 +46,7 @@ def test_a_validator_with_all_classes_takes_only_the_shares() -> None:
     noise = CommonExamples(Examples(FEATURES + 100, LABELS), COMMON.counts)
     sample = ReferenceData(TASK, GENESIS, shard, noise).draw(512, seed=1)
 
-    assert np.bincount(sample.labels).tolist() == [10] * 6
+    assert np.bincount(sample.labels).tolist() == [20] * 6
     assert list_rows(sample) <= list_rows(shard)
 
 

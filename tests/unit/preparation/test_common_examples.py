@@ -65,7 +65,7 @@ def test_a_file_is_encoded_like_the_data_and_gives_the_shares(tmp_path: Path) ->
     common = find(task=task, common_examples=str(write_table(tmp_path / "public.csv", 20, offset=40)))
 
     assert common is not None
-    assert common.describe() == "15 examples of 2 classes, with shares from 25 % to 75 %"
+    assert common.describe() == "20 examples of 2 classes, with shares from 25 % to 75 %"
     # The file's patients are older than all others. Standardised by themselves, their mean would be 0.
     assert np.asarray(common.examples.features)[:, 0].min() > 1.5
 

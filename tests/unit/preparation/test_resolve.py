@@ -156,7 +156,7 @@ APPLIED: list[tuple[Request, Callable[[ChainParams], object]]] = [
     pytest.param({}, lambda params: params == ChainParams(codec="int16"), marks=pytest.mark.slow),
     pytest.param(
         {"dp_noise_multiplier": 2, "dp_clip": 0.5, "scoring": "alone", "encryption": False},
-        lambda params: (params.privacy.noise, params.trust.policy, params.payloads) == (2e6, "flobc_plus", "open"),
+        lambda params: (params.privacy.noise, params.trust.policy, params.payloads) == (2e6, "penalty", "open"),
         marks=pytest.mark.slow,
     ),
     pytest.param(
@@ -252,9 +252,9 @@ def test_invalid_partition_that_leaves_labels_without_a_trainer(ways: WaysIn, tm
         "schedule_rounds=2",
         "optimizer=adam momentum=0.5",
         "trust=none trust_floor=50%",
-        "preset=fedavg fault_penalty=10%",
+        "trust=penalty trust_floor=50%",
+        "preset=fedavg trust_cap=200%",
         "preset=fedavg scoring=none:tolerance=5%",
-        "scoring=alone lone_validator=0%",
         "dp_epsilon=1 scoring=alone:tolerance=5%",
         "scoring=none max_regression=5%",
         "scoring=none known_to_differ=1",
@@ -372,7 +372,7 @@ def test_showing_a_stored_run_imports_none_of_its_code(
 
 def test_a_rule_brings_its_own_values_and_takes_them_away_again() -> None:
     alone = change_params(ChainParams(), {"scoring": "alone"})
-    assert (alone.trust.policy, alone.scoring.accept_tolerance) == ("flobc_plus", 20_000)
+    assert (alone.trust.policy, alone.scoring.accept_tolerance) == ("penalty", 20_000)
     assert change_params(alone, {"scoring": "joint"}) == ChainParams()
     assert change_params(ChainParams(), {"scoring": "alone", "trust": "none"}).trust.policy == "none"
     with pytest.raises(UsageError, match="--majority-ratio has no effect"):

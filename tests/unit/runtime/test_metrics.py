@@ -118,7 +118,7 @@ def test_a_log_that_is_read_once_more_moves_nothing() -> None:
 def test_the_genesis_is_there_to_join_on() -> None:
     actual = Follower(Chain(validators=4, trainers=3)).catch_up()
     labels = next(dict(labels) for name, labels in actual if name == "flobc_config_info")
-    assert (labels["ratio"], labels["sync"], labels["trust"]) == ("3:4", "bap", "flobc_plus")
+    assert (labels["ratio"], labels["sync"], labels["trust"]) == ("3:4", "bap", "penalty")
     assert (actual["flobc_validators", ()], actual["flobc_quorum", ()]) == (4, 3)
 
 

@@ -126,7 +126,8 @@ def search_attacks(
         lying_validators: The share of the validators that lie.
         families: The trainers' attacks to search, as ``NAME`` or ``module:Class``. Options that follow as
             ``:key=value`` stay fixed. Default: ``adaptive``, and ``false_statistics`` if the model has statistics.
-        validator_families: The same for lying validators. Default: ``collusion``, ``inflation`` and ``deflation``.
+        validator_families: The same for lying validators. Default: ``collusion``, ``adaptive``, ``inflation`` and
+            ``deflation``.
         trials: How many attacks to try.
         seeds: With how many other seeds the worst trials are repeated. These follow the chain's seed.
         workers: How many runs are computed at a time; 0 means one per core. Only 1 gives a repeatable search.

@@ -7,7 +7,7 @@ from flobc.research.experiments.definition import load_experiment, read_experime
 from flobc.research.experiments.trials import Overrides, list_trials
 from tests.support.experiments import TINY
 
-AXIS = "      - {name: trust, key: run.trust, values: [none, flobc_plus]}"
+AXIS = "      - {name: trust, key: run.trust, values: [none, penalty]}"
 
 # what is replaced by what, the line and key that must be named, and what else the sentence must say
 MISTAKES = {
@@ -23,8 +23,8 @@ MISTAKES = {
     "curves over something else": ("x: round", "x: trust", 14, "parts.0.charts.0.x", "round or time"),
     "axis without values": (AXIS, "      - {name: trust, key: run.trust}", 11, "parts.0.axes.0", "key and values"),
     "axis of nothing": (AXIS, "      - {name: trust}", 11, "parts.0.axes.0", "either points, or a key"),
-    "two points of one name": ("[none, flobc_plus]", "[none, none]", 11, "parts.0.axes.0.values.1", "another item has"),
-    "map among the values": ("[none, flobc_plus]", "[none, {a: b}]", 11, "parts.0.axes.0.values.1", "use points"),
+    "two points of one name": ("[none, penalty]", "[none, none]", 11, "parts.0.axes.0.values.1", "another item has"),
+    "map among the values": ("[none, penalty]", "[none, {a: b}]", 11, "parts.0.axes.0.values.1", "use points"),
     "slash in a name": ("name: one", "name: one/two", 8, "parts.0", "must not contain a slash"),
     "attack from no position": (
         AXIS,
@@ -44,7 +44,7 @@ MISTAKES = {
 
 SIMULATIONS = {
     "unknown key of the simulation": ("sync: bsp}", "synch: bsp}", 6, "run.synch", "did you mean 'sync'?"),
-    "value that the key does not take": ("[none, flobc_plus]", "[none, flobc_pluss]", 11, "run.trust", "'flobc_plus'?"),
+    "value that the key does not take": ("[none, penalty]", "[none, penallty]", 11, "run.trust", "'penalty'?"),
     "key that no value reads": (
         "rounds: 2,",
         "rounds: 2, max_updates_per_round: 3,",

@@ -83,35 +83,35 @@ def judge_text(claim: str, values: dict[str, list[float]]) -> Verdict:
     return check_claim(read_experiment("made.yaml", text).experiment.paper[0], make_part_results(text, results))
 
 
-LESS = "of: {trust: none}, less: {trust: flobc_plus}"
+LESS = "of: {trust: none}, less: {trust: penalty}"
 
 
 def test_a_difference_is_taken_seed_by_seed() -> None:
     """Seeds scatter by 20 points, their differences by none: the whole interval keeps the bound."""
-    verdict = judge_text(f"{LESS}, at_most: 1", {"none": [60, 80], "flobc_plus": [59.5, 79.5]})
+    verdict = judge_text(f"{LESS}, at_most: 1", {"none": [60, 80], "penalty": [59.5, 79.5]})
     assert verdict.outcome == "met"
     assert verdict.explanation.startswith("0.5 ± ")
 
 
 @pytest.mark.parametrize("second", [79, 77])
 def test_a_bound_within_the_interval_is_a_tie_on_either_side_of_the_mean(second: float) -> None:
-    assert judge_text(f"{LESS}, at_most: 1", {"none": [60, 80], "flobc_plus": [60, second]}).outcome == "tie"
+    assert judge_text(f"{LESS}, at_most: 1", {"none": [60, 80], "penalty": [60, second]}).outcome == "tie"
 
 
 def test_one_seed_decides_nothing() -> None:
-    verdict = judge_text("over: trust, highest: none", {"none": [90], "flobc_plus": [10]})
+    verdict = judge_text("over: trust, highest: none", {"none": [90], "penalty": [10]})
     assert (verdict.outcome, verdict.explanation) == ("open", "none has 90 %; one seed gives no interval")
 
 
 def test_a_bound_that_is_missed() -> None:
-    assert judge_text(f"{LESS}, at_most: 1", {"none": [60, 80], "flobc_plus": [58, 78]}).outcome == "not met"
+    assert judge_text(f"{LESS}, at_most: 1", {"none": [60, 80], "penalty": [58, 78]}).outcome == "not met"
 
 
 def test_the_worst_point_of_an_axis_decides() -> None:
-    values = {"none": [80, 80], "flobc_plus": [40, 40]}
+    values = {"none": [80, 80], "penalty": [40, 40]}
     verdict = judge_text("over: trust, at_least: 50", values)
     assert verdict.outcome == "not met"
-    assert "at flobc_plus, the worst of 2" in verdict.explanation
+    assert "at penalty, the worst of 2" in verdict.explanation
 
 
 def test_a_point_that_was_not_measured_leaves_a_claim_open() -> None:
@@ -129,15 +129,15 @@ def test_nothing_measured_leaves_a_claim_open() -> None:
 
 
 def test_the_best_point_of_an_axis() -> None:
-    values = {"none": [80.0, 82.0], "flobc_plus": [60.0, 61.0]}
+    values = {"none": [80.0, 82.0], "penalty": [60.0, 61.0]}
     assert judge_text("over: trust, highest: none", values).outcome == "met"
     assert judge_text("over: trust, lowest: none", values).outcome == "not met"
 
 
-@pytest.mark.parametrize("wanted", ["none", "flobc_plus"])
+@pytest.mark.parametrize("wanted", ["none", "penalty"])
 @pytest.mark.parametrize("others", [[72, 78], [70, 81]])
 def test_no_point_wins_by_chance_or_by_its_place(wanted: str, others: list[float]) -> None:
-    verdict = judge_text(f"over: trust, highest: {wanted}", {"none": [70, 81], "flobc_plus": others})
+    verdict = judge_text(f"over: trust, highest: {wanted}", {"none": [70, 81], "penalty": others})
     assert verdict.outcome == "tie"
     assert "it ties with" in verdict.explanation
 
@@ -145,13 +145,13 @@ def test_no_point_wins_by_chance_or_by_its_place(wanted: str, others: list[float
 def test_a_trial_is_compared_with_the_baseline_of_its_seed_at_the_end_and_at_equal_work() -> None:
     results = {
         (("none",), 1): make_result([0.1, 0.3]),
-        (("flobc_plus",), 1): make_result([0.2, 0.4, 0.9]),
+        (("penalty",), 1): make_result([0.2, 0.4, 0.9]),
         (("none",), 2): make_result([0.6, 0.8]),
-        (("flobc_plus",), 2): make_result([0.6]),
+        (("penalty",), 2): make_result([0.6]),
     }
     part = make_part_results(TINY.replace("target: 50", "target: 50\n    baseline: {trust: none}"), results)
-    assert part.get_values(("flobc_plus",), "accuracy_gain") == pytest.approx({1: 30, 2: -10})
-    assert part.get_values(("flobc_plus",), "equal_work_accuracy") == pytest.approx({1: 40})
+    assert part.get_values(("penalty",), "accuracy_gain") == pytest.approx({1: 30, 2: -10})
+    assert part.get_values(("penalty",), "equal_work_accuracy") == pytest.approx({1: 40})
 
 
 @pytest.mark.parametrize(
@@ -164,7 +164,7 @@ def test_numbers_have_no_exponent(value: float, text: str) -> None:
 @pytest.mark.parametrize(("accuracy", "doubt"), [(0.8, ""), (0.2, "**This run refutes:** ")])
 def test_a_report_opens_with_an_answer_that_the_results_can_refute(tmp_path: Path, accuracy: float, doubt: str) -> None:
     text = re.sub(r".*kind: (curves|trust).*\n", "", TINY.replace("paper:", "answer:"))
-    results = {((name,), seed): make_result([accuracy]) for name in ("none", "flobc_plus") for seed in (1, 2)}
+    results = {((name,), seed): make_result([accuracy]) for name in ("none", "penalty") for seed in (1, 2)}
     experiment = read_experiment("made.yaml", text).experiment
     part = make_part_results(text, results)
     summary = ExperimentSummary([check_claim(experiment.answer[0], part)], "", "", (), 4, 0, (), 0.0)

@@ -26,7 +26,7 @@ parts:
   - name: both
     vary: VARY
     axes:
-      - {name: trust, key: run.trust, values: [none, flobc_plus]}
+      - {name: trust, key: run.trust, values: [none, penalty]}
       - name: attack
         points:
           - {name: nobody}
@@ -43,7 +43,7 @@ def test_a_grid_has_every_point_with_every_other() -> None:
     trials = list_all(TWO_AXES.replace("VARY", "grid"))
     assert [trial.points for trial in trials] == [
         (("trust", trust), ("attack", attack))
-        for trust in ("none", "flobc_plus")
+        for trust in ("none", "penalty")
         for attack in ("nobody", "a quarter", "half")
     ]
     assert len({trial.digest for trial in trials}) == 6
@@ -53,7 +53,7 @@ def test_one_axis_at_a_time_starts_from_the_first_points() -> None:
     trials = list_all(TWO_AXES.replace("VARY", "one_at_a_time"))
     assert [tuple(point for _, point in trial.points) for trial in trials] == [
         ("none", "nobody"),
-        ("flobc_plus", "nobody"),
+        ("penalty", "nobody"),
         ("none", "a quarter"),
         ("none", "half"),
     ]
@@ -118,7 +118,7 @@ def test_a_stored_report_opens_with_its_experiment_s_answer_and_refutes_none_of_
 
 
 def test_params_that_contain_keys_tell_trials_apart() -> None:
-    text = TINY.replace("key: run.trust, values: [none, flobc_plus]", "key: run.known_to_differ, values: [0, 1]")
+    text = TINY.replace("key: run.trust, values: [none, penalty]", "key: run.known_to_differ, values: [0, 1]")
     assert len({trial.digest for trial in list_all(text)}) == 4
 
 

@@ -113,7 +113,7 @@ MISTAKES = {
     "unknown preset": ("run:\n  preset: papers", 2, "run.preset", "did you mean 'paper'?"),
     "unknown scheme": ("run:\n  sync: bps", 2, "run.sync", "did you mean 'bsp'?"),
     "unknown rule": ("run:\n  aggregator: krumm", 2, "run.aggregator", "did you mean 'krum'?"),
-    "unknown policy": ("run:\n  trust: flobcplus", 2, "run.trust", "did you mean 'flobc_plus'?"),
+    "unknown policy": ("run:\n  trust: penallty", 2, "run.trust", "did you mean 'penalty'?"),
     "unknown codec": ("run:\n  codec: int12", 2, "run.codec", "did you mean 'int16'?"),
     "unknown shard scheme": ("data:\n  partition: dirichlt:1", 2, "data.partition", "did you mean 'dirichlet'?"),
     "unknown attack": (

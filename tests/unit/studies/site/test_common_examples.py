@@ -55,7 +55,7 @@ def flobc(tmp_path, capsys):
 
 
 def build_with_common(name="relapse", seed=0, files=None, **changes):
-    common = build_common_examples(Examples(np.arange(40.0)[:, None], [0, 1] * 20), seed)
+    common = build_common_examples(Examples(np.arange(80.0)[:, None], [0, 1] * 40), seed)
     genesis = replace(GENESIS, common_examples=common.digest)
     return studies.build_proposal(
         name, files, genesis=genesis, common_examples=encode_common_examples(common), **changes
@@ -69,7 +69,7 @@ def test_a_steward_sees_the_public_rows_with_which_validators_will_score(flobc):
     wait_until(lambda: (view := sites["south"].get_view("risk")) and view.waits_for == "steward")
 
     review = run("study show risk --dir south")
-    assert "10 of no (75 %), 10 of yes (25 %)" in review
+    assert "20 of no (75 %), 20 of yes (25 %)" in review
     assert "the model tolerates 1 lying validator of 4" in review
     assert "may start with too few" not in review
 
@@ -78,16 +78,16 @@ def test_a_steward_sees_the_public_rows_with_which_validators_will_score(flobc):
     mean, scale = map(
         float, re.search(r'"mean": ([\d.]+).*?"scale": ([\d.]+)', run("study show risk --code --dir south")).groups()
     )
-    assert (mean + scale * inputs) % 1 == pytest.approx([0.5] * 20, abs=1e-3), "only public ages end in .5"
+    assert (mean + scale * inputs) % 1 == pytest.approx([0.5] * 40, abs=1e-3), "only public ages end in .5"
 
 
 def test_rows_of_a_table_stay_private_unless_the_proposer_says_so(flobc):
     run, _ = flobc
     for options in ("", "--data public.csv"):
         shown = run(f"study propose risk --dry-run {options} {TERMS}")
-        assert "10 of no" not in shown
+        assert "20 of no" not in shown
         assert re.search("tolerates no lying validator.*--common-examples", shown)
-    assert "10 of no" in run(f"study propose risk --dry-run --data public.csv --common-examples from-data {TERMS}")
+    assert "20 of no" in run(f"study propose risk --dry-run --data public.csv --common-examples from-data {TERMS}")
 
     Path("copy.csv").write_text(Path("own.csv").read_text())
     for options, words in (
