@@ -19,6 +19,5 @@ sync:
   ssp: []
 trust:
   flobc: []
-  flobc_plus: [rate, decay, credit_cap, window]
   none: []
   penalty: []

@@ -13,6 +13,8 @@ import zipfile
 from dataclasses import replace
 from pathlib import Path
 
+import numpy as np
+
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import FROM_DATA, NO_COMMON_EXAMPLES
 from flobc.errors import DataError, FlobcError, UsageError, describe_origin
@@ -36,6 +38,8 @@ logger = logging.getLogger(__name__)
 
 _MAX_BYTES = MAX_RECORD_BYTES * 4 // 5
 """The rest of a proposal is for its code and schema. Ten classes of colour images with 32x32 pixels fit."""
+_FEWER_PER_CLASS = 10
+"""If the examples are too large, each class keeps this many. Fewer would protect much less (ADR 103)."""
 _MAX_UNPACKED_BYTES = 100 * MAX_RECORD_BYTES
 """Honest examples hardly shrink tenfold. A small hostile archive must not fill the steward's memory."""
 
@@ -60,7 +64,7 @@ def choose_common_examples(
     if source is None:
         common = _choose_by_default(settings, task) if public_examples else None
     elif source != FROM_DATA:
-        common = _require_room(find_common_examples(replace(settings, common_examples=source), task))
+        common = _fit_into_proposal(find_common_examples(replace(settings, common_examples=source), task))
     elif public_examples is not None:
         common = _build(_read_public_examples(settings, task, public_examples), settings)
     else:
@@ -131,7 +135,7 @@ def _load_pool(settings: ResolvedSettings, task: Task) -> Examples:
 
 
 def _build(pool: Examples, settings: ResolvedSettings) -> CommonExamples | None:
-    return _require_room(build_common_examples(pool, derive_seed(settings.seed, "common examples")))
+    return _fit_into_proposal(build_common_examples(pool, derive_seed(settings.seed, "common examples")))
 
 
 def _require_all_classes(common: CommonExamples, task: Task) -> None:
@@ -142,8 +146,16 @@ def _require_all_classes(common: CommonExamples, task: Task) -> None:
         raise UsageError(f"The common examples lack the class {missing_classes[0]!r}; give examples of every class.")
 
 
-def _require_room(common: CommonExamples | None) -> CommonExamples | None:
-    size = 0 if common is None else len(encode_common_examples(common))
+def _fit_into_proposal(common: CommonExamples | None) -> CommonExamples | None:
+    """Return the examples, or fewer of each class if a proposal has no room for all."""
+    if common is None or len(encode_common_examples(common)) <= _MAX_BYTES:
+        return common
+
+    labels = common.examples.labels.ravel()
+    rows = np.concatenate([np.flatnonzero(labels == label)[:_FEWER_PER_CLASS] for label in common.classes])
+    common = replace(common, examples=common.examples[np.sort(rows)])
+
+    size = len(encode_common_examples(common))
     if size > _MAX_BYTES:
         raise UsageError(
             f"The common examples take {show_size(size)}, but a proposal has room for {show_size(_MAX_BYTES)}; use "

@@ -30,6 +30,7 @@ from flobc.ops.doctor import CheckResult, check_health_issues
 from flobc.preparation.data_shards import build_shards, find_common_examples
 from flobc.preparation.resolve import resolve
 from flobc.protocol.genesis import validate_genesis
+from flobc.research.simulation.scenario import Scenario
 from flobc.runtime.health_issues import COMMON_EXAMPLES_FILE_NAME
 from tests.support.dialogue import build_genesis
 
@@ -58,6 +59,14 @@ def test_only_public_data_becomes_common_by_default(tmp_path: Path) -> None:
     assert find(own_task) is None
     assert find(task=own_table) is None
     assert find(own_task, common_examples="from-data") is not None
+
+
+@pytest.mark.parametrize(("task", "source", "has_common"), [("synthetic", "none", False), (None, "from-data", True)])
+def test_a_scenario_names_the_source(task: str | None, source: str, has_common: bool, tmp_path: Path) -> None:
+    task = task or f"data:{write_table(tmp_path / 'private.csv', 200)}?label=outcome"
+    scenario = Scenario.model_validate({"run": {"task": task}, "data": {"common_examples": source}})
+
+    assert (find_common_examples(*resolve(scenario.given, None)) is not None) == has_common
 
 
 def test_a_file_is_encoded_like_the_data_and_gives_the_shares(tmp_path: Path) -> None:

@@ -119,11 +119,22 @@ def test_a_task_with_code_takes_them_from_its_public_examples():
     Path("common_task.py").write_text(EXAMPLE)
     own = Path("own.csv").absolute()
     sample = Sample(own, Path("public.csv").absolute())
-    assert len(read_common_examples(propose("common_task.py", sample)).examples) == 30
+    assert len(read_common_examples(propose("common_task.py", sample)).examples) == 60
 
     assert not propose("common_task.py", sample, "none").common_examples
     assert not propose("common_task.py", Sample(own)).common_examples
     assert not propose("synthetic", Sample(own)).common_examples, "a shipped task would read the site's data"
+
+
+def test_a_proposal_takes_fewer_examples_of_each_class_if_it_has_no_room_for_all():
+    Path("large_task.py").write_text(
+        f"{EXAMPLE}\nlarge = Examples(np.random.rand(80, 4000), [0, 0, 0, 1] * 20)\n"
+        "task.load = lambda _: Splits(*[large] * 3)"
+    )
+    common = read_common_examples(propose("large_task.py", Sample(examples=Path("public.csv").absolute())))
+
+    assert np.bincount(common.examples.labels).tolist() == [10, 10]
+    assert common.shares.tolist() == [0.75, 0.25]
 
 
 def test_invalid_examples_that_do_not_fit_into_a_proposal(caplog):
