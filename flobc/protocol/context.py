@@ -23,7 +23,7 @@ class Update:
         discount: The factor by which the chain scales it down for being late, in 2^-16.
         fault: Whether validators found a fault in it, or its trainer signed two updates in place of one.
         accepted: Whether it was not rejected.
-        used: Whether it has a weight.
+        used: Whether it counts for the model, with the weight that its trainer's trust gives it, which may be 0.
         evidence_ppm: For a trust policy, how far it speaks for its trainer. A usual update has 1,000,000 (JOINT-7).
         staleness: By how many blocks it is late.
         examples: The number of examples that its trainer states.
@@ -96,7 +96,10 @@ class Trainer:
 
     @property
     def trust(self) -> float:
-        """Its trust, which is 1 at the genesis. Under the policies ``none`` and ``flobc``, all trust sums to 1,000."""
+        """Its trust: 1 at the genesis, and possibly negative under ``penalty``.
+
+        Under the policies ``none`` and ``flobc``, all trust sums to 1,000.
+        """
         return self.trust_ppm / PPM
 
 

@@ -4,10 +4,10 @@ joint_rejections:
   training: {epochs: 6}
   data: {partition: "dirichlet:5"}
   attacks: {trainers: ["sign_flip:factor=8@12%", "label_flip@12%", "nan@12%"]}
-joint_lone_validator:
+joint_common_examples:
   run: {trainers: 8, rounds: 5, sync: bsp, scoring: joint, server_optimizer: none, codec: int16}
-  data: {partition: "label:2"}
-  attacks: {trainers: ["free_rider@12%", "ipm:epsilon=2@25%"], validators: ["inflation@25%"]}
+  data: {partition: "label:2", common_examples: from-data}
+  attacks: {trainers: ["free_rider@12%", "ipm:epsilon=2@25%"], validators: ["adaptive@25%"]}
 joint_backstops:
   run: {trainers: 4, rounds: 6, sync: bsp, scoring: joint, server_optimizer: momentum, codec: sign}
   attacks: {trainers: ["sign_flip:factor=30@75%"]}
@@ -33,7 +33,7 @@ reconfiguration:
       - {at: 1s, what: join, trainers: [4]}
       - {at: 2s, what: remove, trainers: [0], validators: [0]}
 late_updates:
-  run: {trainers: 6, validators: 1, rounds: 8, sync: adaptive, scoring: alone, trust: flobc_plus, aggregator: trimmed_mean, server_optimizer: adam, codec: int16}
+  run: {trainers: 6, validators: 1, rounds: 8, sync: adaptive, scoring: alone, trust: penalty, aggregator: trimmed_mean, server_optimizer: adam, codec: int16}
   speeds: {stragglers: [{share: 33%, factor: 2.5}]}
   attacks: {trainers: ["sign_flip:factor=3@17%"]}
 deadlines:

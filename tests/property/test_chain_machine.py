@@ -50,7 +50,7 @@ class AttackedChain(RuleBasedStateMachine):
 
     @initialize(
         scheme=st.sampled_from(["bsp", "ssp", "bap", "adaptive"]),
-        policy=st.sampled_from(["none", "flobc", "flobc_plus", "penalty"]),
+        policy=st.sampled_from(["none", "flobc", "penalty"]),
         max_staleness=st.integers(0, 3),
     )
     def start(self, scheme, policy, max_staleness):
@@ -312,15 +312,15 @@ class AttackedChain(RuleBasedStateMachine):
 
     @invariant()
     def trust_stays_in_range(self):
-        """TRUST-4, TRUST-5, TRUST-6, TRUST-16."""
+        """TRUST-4, TRUST-5, TRUST-6, TRUST-20."""
         if not hasattr(self, "chain"):
             return
         params = self.chain.state.params.trust
         entries = self.chain.state.core.trust.entries
         values = [entry.trust for entry in entries.values()]
         assert set(entries) == set(self.chain.state.core.trainers)
-        if params.policy in ("flobc_plus", "penalty"):
-            assert all(params.floor <= trust <= params.cap for trust in values)
+        if params.policy == "penalty":
+            assert all(-params.cap <= trust <= params.cap for trust in values)
         else:
             assert sum(values) == TRUST_ONE
             assert min(values) >= 0

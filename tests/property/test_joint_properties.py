@@ -9,9 +9,11 @@ from flobc.protocol.context import Update
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import (
     LOSS_UNIT_BITS,
+    compute_effects,
     compute_evidence,
     compute_progress,
     encode_loss,
+    estimate_noise,
     extend_losses,
     is_finite,
     is_regression,
@@ -25,14 +27,13 @@ from flobc.protocol.trust_policies import credit, effective_trust
 
 UPDATES = 5
 DEFAULT = ScoringParams()
-OUTVOTED = 0
-BELIEVED = 500_000
-"""Shares of the others' progress that lone updates may undo."""
 PENALTY = TrustParams(policy="penalty")
 TRAINER = b"t" * 32
 
 rows = st.lists(st.integers(-SCORE_ONE, SCORE_ONE), min_size=UPDATES, max_size=UPDATES)
 sizes = st.lists(st.integers(1, 2**20), min_size=UPDATES, max_size=UPDATES)
+noise_levels = st.integers(0, 2**40)
+trusts = st.lists(st.integers(-PENALTY.cap, PENALTY.cap), min_size=UPDATES, max_size=UPDATES)
 losses = st.floats(width=32, allow_nan=False, allow_infinity=False).map(encode_loss)
 
 
@@ -44,19 +45,12 @@ def passes(draw, measured=rows):
     return honest, draw(st.lists(measured, min_size=faulty, max_size=faulty))
 
 
-def judge(share, scores, faulty, lengths=(1,) * UPDATES, weights=(1,) * UPDATES, *, progress=None):
-    established = [True] * UPDATES
-    return compute_evidence(
-        scores,
-        lengths=lengths,
-        weights=weights,
-        trust=[INITIAL_TRUST // 2] * UPDATES,
-        is_established=established,
-        active=UPDATES,
-        doubted=faulty,
-        progress=progress or [PPM] * len(scores),
-        lone_validator=share,
-    )
+def list_effects(scores, lengths):
+    return [compute_effects(own, lengths, [True] * UPDATES, UPDATES) for own in scores]
+
+
+def judge(scores, faulty, lengths, noise=0, trust=(INITIAL_TRUST // 2,) * UPDATES):
+    return compute_evidence(list_effects(scores, lengths), noise=noise, trust=trust, doubted=faulty)
 
 
 @given(st.floats(width=32))
@@ -68,33 +62,35 @@ def test_a_loss_is_read_exactly(loss):
     assert read_loss(bits) == int(math.ldexp(expected, LOSS_UNIT_BITS))
 
 
-@given(passes(), sizes, sizes)
-def test_liars_move_no_gain_out_of_the_honest_range(given_pass, lengths, weights):
+@given(passes(), sizes, noise_levels, trusts)
+def test_liars_move_no_evidence_out_of_the_honest_range(given_pass, lengths, noise, trust):
     """JOINT-7."""
     honest, lies = given_pass
-    alone = [judge(OUTVOTED, [own], 0, lengths, weights) for own in honest]
-    outvoted, protected = (judge(each, honest + lies, len(lies), lengths, weights) for each in (OUTVOTED, BELIEVED))
-    for place, column in enumerate(zip(*alone, strict=True)):
-        assert min(column) <= outvoted[place] <= max(column)
-        assert outvoted[place] <= protected[place]
+    alone = [judge([own], 0, lengths, noise, trust) for own in honest]
+    evidence = judge(honest + lies, len(lies), lengths, noise, trust)
+    for value, gains in zip(evidence, zip(*alone, strict=True), strict=True):
+        assert min(gains) <= value <= max(gains)
 
 
-@given(passes(), sizes, st.integers(0, PPM))
-def test_liars_gain_no_budget_by_claiming_more_progress_than_the_honest_validators(given_pass, weights, progress):
-    """JOINT-7."""
+@given(passes(st.tuples(rows, st.integers(0, PPM))), sizes)
+def test_liars_move_the_noise_level_only_as_far_as_honest_sizes_and_progress_go(given_pass, lengths):
+    """JOINT-6: the size and the progress may come from two different honest validators."""
     honest, lies = given_pass
-    true, claimed = (
-        judge(
-            BELIEVED, honest + lies, len(lies), weights=weights, progress=[progress] * len(honest) + [own] * len(lies)
-        )
-        for own in (progress, PPM)
-    )
-    assert claimed == true
+    scores, progress = zip(*honest, *lies, strict=True)
+    effects = list_effects(scores, lengths)
+    levels = [estimate_noise([own], [share]) for own in effects[: len(honest)] for share in progress[: len(honest)]]
+    assert min(levels) <= estimate_noise(effects, progress) <= max(levels)
+
+
+@given(st.lists(rows, min_size=4, max_size=4), sizes)
+def test_harm_below_the_noise_level_is_no_evidence_against_a_trusted_trainer(scores, lengths):
+    """JOINT-7."""
+    assert min(judge(scores, 1, lengths, noise=SCORE_ONE * max(lengths), trust=[INITIAL_TRUST] * UPDATES)) >= 0
 
 
 @given(losses, losses)
 def test_progress_is_a_share_and_needs_a_loss_below_that_of_a_constant_answer(parent, constant):
-    """JOINT-7: also for losses of 0 or less."""
+    """JOINT-6: also for losses of 0 or less."""
     progress = compute_progress(Measurement(parent, 0, constant=constant))
     assert 0 <= progress <= (PPM if read_loss(parent) < read_loss(constant) else 0)
 
@@ -114,13 +110,15 @@ def test_whether_a_step_is_refused_is_the_opinion_of_an_honest_validator(given_p
 @given(st.lists(rows.filter(all), min_size=4, max_size=4), sizes, st.integers(2, 2**40))
 def test_the_size_of_the_updates_does_not_matter(scores, lengths, factor):
     """JOINT-6: so one default serves training from scratch and fine-tuning."""
-    assert judge(BELIEVED, scores, 1, lengths) == judge(BELIEVED, scores, 1, [factor * length for length in lengths])
+    longer = [factor * length for length in lengths]
+    trust = [0, INITIAL_TRUST] * 2 + [0]
+    assert judge(scores, 1, lengths, trust=trust) == judge(scores, 1, longer, trust=trust)
 
 
 @given(rows, sizes)
 def test_a_validator_blames_fewer_than_half_of_the_trainers(scores, lengths):
     """JOINT-6, JOINT-7: and never one whose update is as good as the median one."""
-    blamed = [place for place, value in enumerate(judge(BELIEVED, [scores], 0, lengths)) if value < 0]
+    blamed = [place for place, value in enumerate(judge([scores], 0, lengths)) if value < 0]
     assert 2 * len(blamed) < UPDATES
     products = [score * length for score, length in zip(scores, lengths, strict=True)]
     assert all(products[place] < sorted(products)[UPDATES // 2] for place in blamed)
@@ -131,16 +129,22 @@ def move(entry: TrustEntry, evidence: int = 0, *, fault: bool = False, used: boo
     return credit(PENALTY, TrustState({TRAINER: entry}), [result], 1).entries[TRAINER]
 
 
-@given(st.integers(PENALTY.floor, PENALTY.cap), st.integers(-12 * 10**6, 4 * 10**6))
-def test_trust_falls_for_any_harm_and_stays_in_range(trust, evidence):
-    """TRUST-20: lost trust recovers against small harm, but never to the initial trust."""
+@given(st.integers(-PENALTY.cap, -1), st.lists(st.integers(-3 * PPM, 0), max_size=20))
+def test_negative_trust_does_not_return_without_help(trust, evidence):
+    """TRUST-20."""
     entry = TrustEntry(trust, 0, 0)
-    moved = move(entry, evidence).trust
-    assert PENALTY.floor <= moved <= PENALTY.cap
-    assert moved >= trust if evidence >= 0 else moved < max(trust, INITIAL_TRUST)
-    if evidence <= -(10**6):
-        assert moved < trust or trust == PENALTY.floor
-    assert credit(PENALTY, TrustState({TRAINER: entry}), [], 1).entries[TRAINER] == entry
+    for value in evidence:
+        entry = move(entry, value)
+    assert -PENALTY.cap <= entry.trust <= trust
+
+
+@given(st.integers(-499_000, PPM))
+def test_lasting_evidence_leaves_one_plus_twice_its_size(evidence):
+    """TRUST-20."""
+    entry = TrustEntry(INITIAL_TRUST, 0, 0)
+    for _ in range(25):
+        entry = move(entry, evidence)
+    assert abs(entry.trust - (INITIAL_TRUST + 2 * evidence)) <= 2
 
 
 def test_a_reserve_of_trust_gives_no_more_weight():
@@ -153,10 +157,10 @@ def test_a_reserve_of_trust_gives_no_more_weight():
 def test_a_fault_begins_a_probation_that_only_used_updates_in_a_row_end():
     """TRUST-21."""
     entry = move(TrustEntry(INITIAL_TRUST, 0, 0), fault=True, used=False)
-    assert (entry.trust, entry.probation) == (PENALTY.floor, 5)
+    assert (entry.trust, entry.probation) == (0, 5)
     probations = []
     for used in (True, True, False, *[True] * 5, False):
         entry = move(entry, 100_000, used=used)
         probations.append(entry.probation)
     assert probations == [4, 3, 5, 4, 3, 2, 1, 0, 0]
-    assert entry.trust > PENALTY.floor
+    assert entry.trust > INITIAL_TRUST

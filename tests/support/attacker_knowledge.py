@@ -28,6 +28,7 @@ def build_knowledge(honest: int = 7, attackers: int = 3, **changes: object) -> S
         "rounds": 10,
         "layout": Layout.uniform(SIZE),
         "examples": Examples(np.zeros((12, 1)), np.arange(12) % 3),
+        "common_examples": None,
         "settings": TrainSettings(),
         "train": lambda start, examples, learning_rate, **_: start + learning_rate * (OPTIMUM - start.astype(float)),
         "once": lambda name, compute: compute(),

@@ -37,7 +37,8 @@ def describe_updates(params: ChainParams, body: Body, *, is_scored: bool = True)
             # The norm bound depends on other trainers' norms, so an update above it is only rejected.
             fault=is_faulty and decision.fault is not Fault.NORM_BOUND,
             accepted=not decision.is_rejected,
-            used=decision.weight > 0 or decision.is_held_back,
+            # Also without any weight. Otherwise a trainer without trust could never earn some.
+            used=decision.reason is Reason.ACCEPTED or decision.is_held_back,
             staleness=decision.staleness,
             examples=header.num_examples,
             scores_ppm=scores,

@@ -62,6 +62,7 @@ def test_the_stored_chains_use_every_shipped_rule() -> None:
     assert {each.codec for each in params} == set(CODECS)
     assert {each.payloads for each in params} == {"encrypted", "open"}
     assert any(each.privacy.noise for each in params)
+    assert {bool(genesis.common_examples) for genesis, _ in chains} == {True, False}
     assert any(each.weights.sizes for each in params)
     assert any(each.scoring.known_to_differ for each in params)
     assert {each.weights.weight_by for each in params} == {"examples", "claims", "equal"}
@@ -78,6 +79,7 @@ def test_the_stored_chains_contain_every_kind_of_judgement() -> None:
     assert {block.header.closing for block in blocks} >= {Closing.COMPLETE, Closing.MAJORITY, Closing.DEADLINE}
     assert any(block.header.closing is Closing.KEYS for block in blocks)
     assert any(block.header.next_configuration for block in blocks)
+    assert any(len({each.weights for each in block.body.passes}) > 1 for block in blocks)  # weighed again (JOINT-2)
     assert any(block.body.evidence for block in blocks)
     assert any(item.discount < 1 << 16 and item.is_aggregated for item in decisions)
 

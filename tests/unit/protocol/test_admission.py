@@ -150,7 +150,7 @@ def test_caps_on_joins():
 
 
 def test_an_equivocating_trainer_is_penalised_and_its_update_dropped():
-    """CHAIN-12, TRUST-17: before or after the log knew the update; the evidence stands in the block."""
+    """CHAIN-12, TRUST-21: before or after the log knew the update; the evidence stands in the block."""
     chain = Chain(params=build_params(majority_ratio_ppm=1_000_000))
     first = chain.update(0, norm=1)
     second = chain.update(0, norm=2)
@@ -161,7 +161,7 @@ def test_an_equivocating_trainer_is_penalised_and_its_update_dropped():
         chain.vote(3, first, GOOD)
     block = chain.play_round(1, 2)
     assert [encode_record(item) for item in block.body.evidence] == [record]
-    assert chain.trust(0) == chain.state.params.trust.floor
+    assert chain.trust(0) == 0
     assert chain.state.core.trust.entries[chain.trainers[0].public_key].probation > 0
 
 
@@ -174,7 +174,7 @@ def test_equivocation_over_an_update_already_used_is_still_penalised():
     chain.play_round(1, 2)
     chain.send(chain.evidence(first, second))
     chain.play_round(1, 2)
-    assert chain.trust(0) == chain.state.params.trust.floor
+    assert chain.trust(0) == 0
     too_old = chain.evidence(chain.update(0, base=0, k=1, norm=1), chain.update(0, base=0, k=1, norm=2))
     with chain.refuses("CHAIN-12"):
         chain.send(too_old)

@@ -195,7 +195,7 @@ def test_quorums_of_small_chains():
 
 
 def test_members_of_the_genesis_are_trainers_with_trust():
-    """CHAIN-1, TRUST-10."""
+    """CHAIN-1, TRUST-23."""
     core = build_initial_state(GENESIS).core
     keys = [one.public_key for one in identities("trainer", 3)]
     assert list(core.trainers) == list(core.trust.entries) == keys

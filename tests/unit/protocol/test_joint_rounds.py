@@ -1,4 +1,8 @@
-"""The scoring phase of a round, played through real records (spec/JOINT.md)."""
+"""The scoring phase of a round, played through real records (spec/JOINT.md).
+
+Unless a test says otherwise, a usual update has the score 0.1, and the noise level is an eleventh of its effect. So x
+times this score gains (11 x + t) / 12 at the trust t (JOINT-7).
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ from flobc.errors import UsageError
 from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Decision, Reason, find_body_defect
 from flobc.protocol.consensus.state import build_initial_state, get_active_trainers
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES, fold_log
-from flobc.protocol.joint_scoring import MAX_PASSES, compute_evidence, compute_limit, encode_loss
+from flobc.protocol.joint_scoring import MAX_PASSES, compute_limit, encode_loss
 from flobc.protocol.messages import Assessment, Fault, Measurement, OptimizerState, Seal, Timeout, encode_record, sign
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import MAX_JOINT_TRAINERS, ScoringParams
@@ -23,11 +27,8 @@ from tests.support.settings import SIMPLE
 
 HARMFUL = -1.0
 """Ten times as far from 0 as the score of a useful update."""
-FLOOR = SIMPLE.trust.floor
 REFUSED = 9.0
 """A loss to which validators object. The parent's loss is 1."""
-CONSTANT = 4.0
-"""A loss of a constant answer, with which the parent's progress is 3/4."""
 NESTEROV = replace(SIMPLE.optimizer, name="nesterov")
 
 
@@ -117,13 +118,23 @@ def test_an_update_that_is_decided_during_scoring_waits_for_the_next_round():
     assert (late.reason, late.staleness, late.discount) == (Reason.ACCEPTED, 1, FACTOR_ONE // 2)
 
 
-def test_a_trainer_that_is_convicted_during_scoring_is_penalised_in_this_block():
-    """JOINT-1, CHAIN-12: the weights of this round are already fixed."""
+def test_a_trainer_that_is_convicted_in_the_first_pass_loses_its_weight_in_this_block():
+    """JOINT-1, JOINT-2, CHAIN-12."""
     chain = start()
     chain.send(chain.evidence(chain.update(0), chain.update(0, norm=7)))
     block = finish(chain)
-    assert (len(block.accepted), len(block.body.evidence)) == (5, 1)
-    assert chain.trust(0) == chain.state.params.trust.floor
+    assert (list_reasons(block), len(block.body.evidence)) == (["LOW_TRUST"] + ["ACCEPTED"] * 4, 1)
+    assert chain.trust(0) == 0
+
+
+def test_a_conviction_or_a_join_in_a_later_pass_changes_no_weight():
+    """JOINT-1, JOINT-2, CHAIN-12: the weights of this round are already fixed."""
+    chain = start(mode="open")
+    chain.assess({4: HARMFUL})
+    chain.send(chain.evidence(chain.update(0), chain.update(0, norm=7)))
+    chain.join(identity("newcomer"))
+    assert [item.weight for item in finish(chain).accepted] == [WEIGHT_ONE // 4] * 4
+    assert [chain.trust(at) for at in (0, 1, 4, identity("newcomer"))] == [0, 2 * PPM, -2 * PPM, PPM // 2]
 
 
 @pytest.mark.parametrize("scoring", ["joint", "none"])
@@ -265,43 +276,180 @@ def test_trainers_that_miss_a_round_count_for_the_median_norm():
     assert [item.clip for item in block.accepted] == [FACTOR_ONE] * 6
 
 
-def test_a_harmful_trainer_loses_weight_in_the_next_round_and_all_of_it_in_the_third():
-    """JOINT-2, JOINT-9, JOINT-10, TRUST-20, AGG-W3: evidence adds no pass."""
+def test_a_harmful_trainer_loses_its_weight_in_the_same_round():
+    """JOINT-2, JOINT-10, TRUST-20, AGG-W3: it costs a second pass only once, and does not shorten the step."""
     chain = start(min_total_weight_ppm=1_000_000)
-    blocks = [finish(chain, {4: HARMFUL}), play(chain, {4: HARMFUL})]
-    assert [list_reasons(block) for block in blocks] == [["ACCEPTED"] * 5] * 2
-    assert [item.weights[4] for block in blocks for item in block.body.passes] == [WEIGHT_ONE // 5, WEIGHT_ONE // 17]
-    assert (get_decision(chain, 4).score, chain.trust(4)) == (-1_000_000, FLOOR)
-    assert list_reasons(play(chain, {4: HARMFUL}))[4] == "LOW_TRUST"
-    assert {item.weight for item in chain.blocks[-1].accepted} == {WEIGHT_ONE // 4}
+    first = finish(chain, {4: HARMFUL})
+    assert (get_decision(chain, 4).score, chain.trust(4)) == (-1_000_000, -2 * PPM)
+    second = play(chain, {4: HARMFUL})
+
+    without_it = (WEIGHT_ONE // 4,) * 4 + (0,)
+    assert [item.weights for item in first.body.passes] == [(WEIGHT_ONE // 5,) * 5, without_it]
+    assert [item.weights for item in second.body.passes] == [without_it]
+    assert list_reasons(first) == list_reasons(second) == ["ACCEPTED"] * 4 + ["LOW_TRUST"]
+    assert chain.trust(4) == -3 * PPM
 
 
-def test_each_pass_gives_evidence_and_no_pass_changes_a_weight():
-    """JOINT-2, JOINT-7: a good score for the short step does not make up for the refused ones."""
+@pytest.mark.parametrize(
+    ("score", "trust", "weights"), [(-0.069, 0.45083, [1 / 5]), (-0.071, 0.4325, [1 / 5, 0.4325 / 4.4325])]
+)
+def test_a_second_pass_follows_only_if_a_weight_halves(score, trust, weights):
+    """JOINT-2: beside four trainers with full trust, a weight halves at the trust 4/9."""
     chain = start()
+    block = finish(chain, {0: score})
+    assert [item.weights[0] / WEIGHT_ONE for item in block.body.passes] == pytest.approx(weights, abs=1e-5)
+    assert block.accepted[0].weight == block.body.passes[-1].weights[0]
+    assert chain.trust(0) / PPM == pytest.approx(trust, abs=1e-5)
+
+
+def test_no_trust_rises_within_a_round():
+    """JOINT-2: although the round is weighed again, and leaves both trainers with more than full trust."""
+    chain = start(7)
+    finish(chain, {0: HARMFUL, 1: -0.0636364})
+    block = play(chain, {0: 1.0, 2: HARMFUL})
+    shares = [weight / WEIGHT_ONE for weight in block.body.passes[1].weights]
+    assert shares == pytest.approx([0, 1 / 9, 0, *[2 / 9] * 4], abs=1e-5)
+    assert min(chain.trust(0), chain.trust(1)) >= INITIAL_TRUST
+
+
+@pytest.mark.parametrize("policy", ["flobc", "none"])
+def test_only_penalty_acts_within_the_round(policy):
+    """JOINT-2."""
+    block = finish(start(policy=policy), {0: HARMFUL})
+    assert [item.weights for item in block.body.passes] == [(WEIGHT_ONE // 5,) * 5]
+
+
+def test_a_model_that_is_weighed_again_is_not_judged():
+    """JOINT-2, JOINT-9: the attacker that spoils the first model does not shorten the others' step."""
+    chain = start(optimizer=NESTEROV)
+    chain.assess({0: HARMFUL}, model=REFUSED)
+    assert chain.state.core.backoff == 0
+    block = finish(chain)
+    assert [item.backstop for item in block.body.passes] == [Backstop.NONE] * 2
+    assert [item.clip for item in block.accepted] == [FACTOR_ONE] * 4
+
+
+def test_weighing_again_keeps_a_short_step_as_short_as_it_was():
+    """JOINT-2, JOINT-9."""
+    chain = start()
+    chain.assess(model=REFUSED)
+    chain.assess(model=1.005)  # within the limit, but risen, so the backoff stays
+    chain.commit()
+    block = play(chain, {0: HARMFUL})
+    assert [item.backstop for item in block.body.passes] == [Backstop.SHORT_STEP] * 2
+    assert [item.clip for item in block.accepted] == [FACTOR_ONE // 2] * 4
+
+
+def test_a_round_that_is_weighed_again_has_at_most_four_passes():
+    """JOINT-2, JOINT-9, TRUST-20: and a round without a step gives evidence too."""
+    chain = start(optimizer=NESTEROV)
+    while chain.state.scoring is not None:
+        chain.assess({0: HARMFUL}, model=REFUSED)
+    block = chain.commit()
+    assert [item.backstop.name for item in block.body.passes] == ["NONE", "NONE", "PLAIN_STEP", "SHORT_STEP"]
+    assert [item.weights[0] for item in block.body.passes] == [WEIGHT_ONE // 5, 0, 0, 0]
+    assert list_reasons(block) == ["LOW_TRUST"] + ["BACKSTOP"] * 4
+    assert (chain.state.core.backoff, chain.trust(0), chain.trust(1)) == (3, -2 * PPM, 2 * PPM)
+
+
+def test_too_few_updates_are_left_after_weighing_again():
+    """JOINT-2, ROUND-19: the evidence counts all the same."""
+    chain = start(min_updates=5)
+    assert list_reasons(finish(chain, {0: HARMFUL})) == ["LOW_TRUST"] + ["TOO_FEW"] * 4
+    assert (chain.trust(0), chain.trust(1)) == (-2 * PPM, 2 * PPM)
+
+
+def test_trust_too_small_for_a_weight_still_follows_the_evidence():
+    """JOINT-2, TRUST-12: the weight rounds to 0, and the update stays accepted."""
+    chain = start(20)
+    finish(chain, {0: -0.118181})
+    assert (get_decision(chain, 0).reason, get_decision(chain, 0).weight) == (Reason.ACCEPTED, 0)
+    assert chain.trust(0) == 7
+    play(chain)
+    assert chain.trust(0) > INITIAL_TRUST
+
+
+def test_only_the_first_pass_gives_evidence():
+    """JOINT-2, JOINT-6: later scores neither make up for it nor change a weight."""
+    chain = start()
+    chain.assess({0: HARMFUL})
+    chain.assess({0: 1.0, 1: HARMFUL}, model=REFUSED)
+    block = finish(chain, {0: 1.0, 1: HARMFUL})
+    assert [item.weights[:2] for item in block.body.passes[1:]] == [(0, WEIGHT_ONE // 4)] * 2
+    assert (chain.trust(0), chain.trust(1)) == (-2 * PPM, 2 * PPM)
+
+
+@pytest.mark.parametrize(
+    ("parent", "noise_level"), [(1.0, 9_090_909), (0.5, 16_666_666), (0.0, 10**8), (9.0, 9_090_909)]
+)
+def test_the_noise_level_grows_with_the_progress(parent, noise_level):
+    """JOINT-6: the usual effect is 10^8. One validator's claims change nothing."""
+    chain = start()
+    chain.assess(dict.fromkeys(range(5), 1.0), by=[3], parent=0.0, model=0.0)
+    chain.assess(parent=parent, model=parent)
+    assert chain.state.core.noise_level == noise_level
+
+
+def test_the_noise_level_only_rises():
+    """JOINT-6."""
+    chain = Chain(params=build_joint_params())
+    levels = []
+    for score in (0.11, 0.011, 0.22):
+        play(chain, dict.fromkeys(range(3), score))
+        levels.append(chain.state.core.noise_level)
+    assert levels == [10**7, 10**7, 2 * 10**7]
+
+
+def test_a_round_of_only_attackers_raises_the_noise_level_no_further_than_the_noise_norm():
+    """JOINT-6, AGG-W10: their shortened updates have 4 times the usual length, which would give 3.6 * 10^8."""
+    chain = Chain(trainers=9, params=build_joint_params("bap", majority_ratio_ppm=300_000))
+    for first in (0, 3, 6):
+        chain.fix_updates(*map(chain.update, range(first, first + 3)))
+        finish(chain)
+    chain.fix_updates(*(chain.update(at, norm=10**6) for at in range(3)))
+    assert len(finish(chain, dict.fromkeys(range(3), 1.0)).accepted) == 3
+    assert (chain.state.core.noise_norm, chain.state.core.noise_level) == (100, 10**8)
+
+
+@pytest.mark.parametrize(("norm", "accepted"), [(1000, 4), (5, 5)])
+def test_the_lowest_score_costs_no_weight_once_all_updates_have_vanished(norm, accepted):
+    """JOINT-7: the harm of the short update is 5 * 10^6, below the noise level of the first round."""
+    chain = start()
+    finish(chain)
+    for _ in range(3):
+        chain.fix_updates(*(chain.update(at, norm=norm) for at in range(5)))
+        block = finish(chain, {0: HARMFUL})
+    assert [item.weight for item in block.accepted] == [WEIGHT_ONE // accepted] * accepted
+
+
+def test_the_bound_on_lengths_does_not_vanish_with_the_updates():
+    """AGG-W10: it stays at 4 times a tenth of the largest median."""
+    chain = start()
+    finish(chain)
     for _ in range(2):
-        chain.assess({0: -0.1, 1: HARMFUL}, model=REFUSED)
-    assert [item.weights for item in finish(chain, {0: -0.1}).body.passes] == [(WEIGHT_ONE // 5,) * 5] * 3
-    assert chain.trust(0) == INITIAL_TRUST // 4
-    assert chain.trust(1) == FLOOR
+        chain.fix_updates(*(chain.update(at, norm=norm) for at, norm in enumerate((1, 1, 1, 400, 1600))))
+        assert [item.clip for item in finish(chain).accepted] == [FACTOR_ONE] * 4 + [FACTOR_ONE // 4]
+        assert chain.state.core.noise_norm == 100
 
 
-def test_any_harm_costs_trust():
-    """JOINT-7, TRUST-20: no free zone. This harm is a hundredth of what a useful update brings."""
-    chain = start()
-    finish(chain, {0: -0.001})
-    assert chain.trust(0) == INITIAL_TRUST * (1 - 0.01 / 4)
+def test_the_first_trainer_to_arrive_sets_neither_noise_norm_nor_noise_level():
+    """AGG-W10, JOINT-6."""
+    chain = Chain(params=build_joint_params("bap", majority_ratio_ppm=300_000))
+    chain.fix_updates(chain.update(0, norm=10**9))
+    finish(chain)
+    assert (chain.state.core.noise_norm, chain.state.core.noise_level) == (0, 0)
+    chain.fix_updates(chain.update(1))
+    finish(chain)
+    assert chain.state.core.noise_norm == 100
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("score", "trust", "accepted"), [(-0.04, 0.2, 5), (-0.07, 0.125, 5), (-0.1, 0.1, 4)])
-def test_lasting_harm_takes_all_weight_only_if_it_is_as_large_as_a_usual_gain(score, trust, accepted):
-    """TRUST-20, TRUST-22: an honest site's gains can be slightly negative for long, and it is not left out for that."""
-    chain = start()
-    finish(chain, {0: score})
-    for _ in range(45):
+@pytest.mark.parametrize(("score", "trust", "accepted"), [(-0.005, 1.075, 5), (-0.04, 0.32, 5), (-0.06, -3, 4)])
+def test_lasting_harm_costs_weight_by_its_size(score, trust, accepted):
+    """JOINT-7, TRUST-20: trust between 0 and 1 settles at (6 + 11 x) / 5."""
+    chain = Chain(trainers=5, validators=1, params=build_joint_params())
+    for _ in range(14):
         last = play(chain, {0: score})
-    assert chain.trust(0) == pytest.approx(trust * INITIAL_TRUST, rel=0.01)
+    assert chain.trust(0) / PPM == pytest.approx(trust, abs=0.001)
     assert len(last.accepted) == accepted
 
 
@@ -311,7 +459,7 @@ def test_a_heavy_and_long_update_without_harm_costs_no_trust():
     others = [chain.update(at, num_examples=100, norm=1_000) for at in range(1, 5)]
     chain.fix_updates(chain.update(0, num_examples=400, norm=2_000), *others)
     finish(chain, {0: 0.0})
-    assert chain.trust(0) == INITIAL_TRUST
+    assert chain.trust(0) == 13 * PPM // 12
 
 
 def test_a_score_that_changes_its_sign_costs_no_weight():
@@ -323,13 +471,13 @@ def test_a_score_that_changes_its_sign_costs_no_weight():
 
 
 def test_short_useful_updates_do_not_pay_for_long_harmful_ones():
-    """JOINT-6: a gain is the score times the length."""
+    """JOINT-6: an effect is the score times the length. The trust goes from 2 over 1.58, 0.46 and 0.77."""
     chain = start()
     finish(chain)
     for norm, score in ((1, 1.0), (10**6, -0.1)) * 2:
         chain.fix_updates(*(chain.update(at, norm=norm if at == 0 else 10**6) for at in range(5)))
         finish(chain, {0: score})
-    assert chain.trust(0) == pytest.approx(INITIAL_TRUST * (1.25 - 2 * 0.25), abs=10)
+    assert chain.trust(0) == pytest.approx(30_960, abs=50)
 
 
 def test_a_crowd_of_newcomers_defines_nothing_and_can_be_rejected_as_a_whole():
@@ -341,9 +489,7 @@ def test_a_crowd_of_newcomers_defines_nothing_and_can_be_rejected_as_a_whole():
     assert chain.trust(crowd[0]) == INITIAL_TRUST // 2
     chain.fix_updates(*(chain.update(one, norm=10**6) for one in crowd), *map(chain.update, range(3)))
     assert all(item.weight and item.clip < FACTOR_ONE for item in chain.state.scoring.body.decisions[:6])
-    finish(chain, {-1: HARMFUL})
-    chain.fix_updates(*map(chain.update, [*crowd, *range(3)]))
-    assert list_reasons(finish(chain)) == ["LOW_TRUST"] * 6 + ["ACCEPTED"] * 3
+    assert list_reasons(finish(chain, {-1: HARMFUL})) == ["LOW_TRUST"] * 6 + ["ACCEPTED"] * 3
 
 
 def test_a_third_of_the_trainers_do_not_excuse_each_other_in_a_small_round():
@@ -354,90 +500,43 @@ def test_a_third_of_the_trainers_do_not_excuse_each_other_in_a_small_round():
     assert [chain.trust(at) < INITIAL_TRUST for at in range(5)] == [True] * 3 + [False] * 2
 
 
-def test_a_high_floor_of_trust_leaves_no_trainer_out():
-    """TRUST-22."""
-    chain = start(floor=INITIAL_TRUST, cap=INITIAL_TRUST)
-    finish(chain, {0: HARMFUL})
-    assert [len(play(chain, {0: HARMFUL}).accepted) for _ in range(2)] == [5, 5]
-
-
 def test_trouble_that_all_share_costs_no_trainer_its_trust():
     """JOINT-6: as with a learning rate that is too high."""
     chain = start()
     assert len(finish(chain, dict.fromkeys(range(5), -0.25)).accepted) == 5
-    assert set(map(chain.trust, range(5))) == {INITIAL_TRUST}
+    assert set(map(chain.trust, range(5))) == {2 * PPM}
 
 
 @pytest.mark.parametrize(
-    ("share_ppm", "parent", "own", "others", "is_protected"),
-    [
-        (1_000_000, 1.0, 0.1, -0.22, True),  # the share is 9/16, and it undoes 0.55 of what the four others bring
-        (1_000_000, 1.0, 0.1, -0.23, False),
-        (1_000_000, 2.0, 0.1, -0.09, True),  # the share is 1/4
-        (1_000_000, 2.0, 0.1, -0.11, False),
-        (500_000, 2.0, 0.1, -0.06, False),
-        (1_000_000, 4.0, 1.0, -0.01, False),  # no progress
-        (1_000_000, 9.0, 1.0, -0.01, False),
-        (1_000_000, 1.0, 0.09, -0.2, False),  # the validator finds it less useful than usual
-        (0, 1.0, 1.0, -0.02, False),
-    ],
+    ("validators", "approving", "trust"),
+    [(2, 1, 0), (3, 1, -2), (3, 2, 2), (4, 1, -2), (4, 2, 0), (4, 3, 2), (6, 2, -2), (6, 3, 0), (7, 5, 2)],
 )
-def test_one_validator_protects_updates_within_the_budget(share_ppm, parent, own, others, is_protected):
-    """JOINT-7: although it claims that the loss is 0. A trained first model has progress in the first round."""
-    chain = start(lone_validator_ppm=share_ppm)
-    while chain.state.scoring is not None:
-        chain.assess({0: own}, by=[3], parent=0.0, constant=CONSTANT)
-        chain.assess({0: others}, parent=parent, constant=CONSTANT)
-    chain.commit()
-    assert (chain.trust(0) >= INITIAL_TRUST) == is_protected
+def test_evidence_is_the_mean_gain_without_the_highest_and_the_lowest_third(validators, approving, trust):
+    """JOINT-7: the gains are 1 and -3."""
+    chain = start(validators=validators)
+    chain.assess(by=range(approving))
+    finish(chain, {0: HARMFUL})
+    assert chain.trust(0) == trust * PPM
 
 
-def test_protected_updates_settle_at_the_budget():
-    """JOINT-7: a liar's accomplices keep the weight with which they undo 9/16 of the others' progress, and no more."""
+def test_one_validator_protects_no_update():
+    """JOINT-7: although it gives the highest score, and the model fits everybody's data."""
     chain = start()
-    for _ in range(12):
-        while chain.state.scoring is not None:
-            chain.assess({0: 1.0, 1: 1.0}, by=[3], constant=CONSTANT)
-            chain.assess({0: -0.125, 1: -0.125}, constant=CONSTANT)
-        weights = [item.weight for item in chain.commit().body.decisions]
-        chain.fix_updates()
-    assert 1.25 * sum(weights[:2]) / sum(weights[2:]) == pytest.approx(9 / 16, abs=0.01)
-
-
-def test_protection_builds_no_reserve_that_pays_for_harm_beyond_the_budget():
-    """JOINT-7: a liar's accomplice is almost harmless in one round, and very harmful in the next."""
-    chain = start()
-    for score in (-0.00001, -0.00001, HARMFUL):
-        assert chain.trust(0) == INITIAL_TRUST
-        while chain.state.scoring is not None:
-            chain.assess({0: 1.0}, by=[3], constant=CONSTANT)
-            chain.assess({0: score}, constant=CONSTANT)
-        chain.commit()
-        chain.fix_updates()
-    assert chain.state.scoring.current.weights[0] <= WEIGHT_ONE // 17
-
-
-@pytest.mark.parametrize(("own", "others", "is_protected"), [(1.0, 1.0, True), (3.5, 1.0, False), (0.0, 3.5, False)])
-def test_a_site_has_a_budget_only_if_the_model_fits_its_data_and_the_others(own, others, is_protected):
-    """JOINT-7: each of three validators finds only its own site's update useful, so no update has a gain."""
-    chain = start(3, validators=3)
-    chain.assess({0: 0.2, 1: -0.1, 2: -0.1}, by=[0], parent=own, constant=CONSTANT)
-    chain.assess({0: -0.2, 1: 0.2, 2: -0.1}, by=[1], parent=others, constant=CONSTANT)
-    chain.assess({0: -0.2, 1: -0.1, 2: 0.2}, by=[2], parent=others, constant=CONSTANT)
-    chain.commit()
-    assert chain.trust(0) == (INITIAL_TRUST if is_protected else 7 * INITIAL_TRUST // 8)
+    chain.assess({0: 1.0}, by=[3], parent=0.0, model=0.0)
+    chain.assess({0: HARMFUL}, parent=0.25, model=0.25)
+    assert list_reasons(finish(chain))[0] == "LOW_TRUST"
+    assert chain.trust(0) == -2 * PPM
 
 
 APPROVALS = [(2, 0, False), (2, 1, True), (3, 1, False), (3, 2, True), (4, 2, True), (6, 2, False), (6, 3, True)]
 
 
 @pytest.mark.parametrize(("validators", "approving", "is_enough"), APPROVALS)
-def test_an_update_needs_more_than_a_third_of_the_validators(validators, approving, is_enough):
-    """JOINT-7, JOINT-10: one of three sites does not approve itself, and one of two does not silence the other."""
+def test_a_blocks_score_needs_more_than_a_third_of_the_validators(validators, approving, is_enough):
+    """JOINT-10: one of three sites does not approve itself."""
     chain = start(validators=validators)
     chain.assess(by=range(approving))
-    finish(chain, {0: HARMFUL})
-    assert (chain.trust(0) >= INITIAL_TRUST) == is_enough
+    finish(chain, {0: -0.001})
     assert (get_decision(chain, 0).score > 0) == is_enough
 
 
@@ -448,22 +547,6 @@ def test_a_step_needs_more_than_a_third_of_the_validators(validators, approving,
     chain.assess(by=range(approving))
     chain.assess(model=REFUSED)
     assert finish(chain).header.backstop is (Backstop.NONE if is_enough else Backstop.SHORT_STEP)
-
-
-def test_one_cancelled_step_takes_a_whole_reserve_of_trust():
-    """JOINT-9, TRUST-20: a round without a step gives evidence too."""
-    chain = start(9)
-    finish(chain)
-    for _ in range(3):
-        play(chain)
-    assert chain.trust(0) == chain.state.params.trust.cap
-    for _ in range(2):
-        chain.fix_updates()
-        while (scoring := chain.state.scoring) is not None:
-            chain.assess(dict.fromkeys(range(3), HARMFUL), model=REFUSED if scoring.current.weights[0] else 0.9)
-        chain.commit()
-    assert [block.header.backstop for block in chain.blocks[-2:]] == [Backstop.NO_STEP, Backstop.SHORT_STEP]
-    assert list_reasons(chain.blocks[-1]) == ["LOW_TRUST"] * 3 + ["ACCEPTED"] * 6
 
 
 def test_the_share_of_a_liar_that_is_left_out_does_not_pass_to_its_accomplice():
@@ -485,7 +568,7 @@ def test_one_validator_rejects_nothing():
 
 
 def test_a_distrusted_trainer_is_scored_without_weight_and_can_return():
-    """JOINT-2, JOINT-3, TRUST-22."""
+    """JOINT-2, JOINT-3, TRUST-20."""
     chain = start(liveness_rounds=1)
     finish(chain, {0: HARMFUL})
     play(chain, {0: HARMFUL})
@@ -493,14 +576,15 @@ def test_a_distrusted_trainer_is_scored_without_weight_and_can_return():
         block = play(chain, {0: HARMFUL})
         assert (block.rejected[0].reason, block.rejected[0].weight, len(block.body.passes)) == (Reason.LOW_TRUST, 0, 1)
         assert chain.trainers[0].public_key in get_active_trainers(chain.state)
-    assert chain.trust(0) == FLOOR
+    play(chain, {0: 0.0})
+    assert chain.trust(0) == -3 * PPM, "an idle update brings no trust back"
     assert len(play(chain, {0: 1.0}).accepted) == 4
-    assert chain.trust(0) == FLOOR * (1 + 3 / 4 + 0.9 / 4)  # in proportion to what is left, plus the recovery
-    assert len(play(chain).accepted) == 5
+    assert chain.trust(0) == 0
+    assert [len(play(chain).accepted) for _ in range(2)] == [4, 5]
 
 
 def test_a_chain_whose_trainers_are_all_distrusted_continues():
-    """JOINT-2, TRUST-22."""
+    """JOINT-2, TRUST-21."""
     chain = Chain(trainers=1, params=build_joint_params())
     chain.faults(chain.update(0), *[Fault.NON_FINITE] * 3)
     chain.commit()
@@ -640,11 +724,3 @@ def test_a_node_that_starts_from_a_checkpoint_reaches_the_same_state():
     for checkpoint in (keeper.newest, keeper.last):
         *_, last = fold_log(resume(chain.genesis, checkpoint), chain.log[checkpoint.offset :])
         assert fingerprint(last.after) == fingerprint(chain.state)
-
-
-def test_a_liar_cannot_take_a_sites_budget_by_praising_it():
-    """JOINT-7: the last of seven validators gives the highest score, and reports no progress."""
-    scores = [[-1, 1, 0]] * 5 + [[1, 1, 0], [9, 1, 0]]
-    shared = {"lengths": [1] * 3, "weights": [9, 1, 1], "is_established": [True] * 3, "active": 3, "doubted": 2}
-    evidence = compute_evidence(scores, trust=[PPM] * 3, progress=[PPM] * 6 + [0], lone_validator=PPM, **shared)
-    assert evidence[0] == 0

@@ -64,7 +64,7 @@ def test_a_fault_costs_trust_and_lost_trust_returns():
     body = state.head.body
     faulty = replace(decision, reason=Reason.FAULT, fault=fault, weight=0)
     trust = credit_round(state, replace(body, decisions=(faulty,), headers=body.headers[:1]), {})
-    assert trust.entries[KEYS[0]].trust == state.params.trust.floor
+    assert trust.entries[KEYS[0]].trust == 0
     for _ in range(10):
         trust = credit_round(
             replace(state, core=replace(state.core, trust=trust)),

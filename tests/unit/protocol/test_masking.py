@@ -517,11 +517,15 @@ def test_one_validators_gain_costs_the_others_an_eighth_of_their_progress_in_all
     assert chain.state.core.backoff == 1, "the next round begins with a step of full length"
 
 
-@pytest.mark.parametrize(("gain", "changes"), [(1.0, {}), (7.0, {"lone_validator_ppm": 0})])
-def test_one_validators_gain_does_not_count_if_it_is_too_small_or_not_believed(gain, changes):
+def test_one_validators_gain_does_not_count_if_it_is_below_the_others_losses(chain):
     """MASK-14."""
-    chain = settle(MaskedChain(**changes).record_keys())
-    assert run_round(chain, [(8.0, 8.0 - gain), *[(1.0, 1.375)] * 3]) is Backstop.NO_STEP
+    assert run_round(settle(chain), [(8.0, 7.0), *[(1.0, 1.375)] * 3]) is Backstop.NO_STEP
+
+
+@pytest.mark.parametrize(("model", "backstop"), [(2.0, Backstop.NONE), (2.001, Backstop.NO_STEP)])
+def test_the_ceiling_is_an_eighth_of_the_progress_above_the_lowest_loss(chain, model, backstop):
+    """MASK-14: 1 + (9 - 1) / 8. A short step has no ceiling."""
+    assert run_round(settle(chain), [(8.0, 1.0), *[(1.0, model)] * 3]) is backstop
 
 
 @pytest.mark.parametrize(

@@ -145,7 +145,7 @@ def test_a_newcomer_changes_no_other_trust(mode):
     assert len(set(before)) == 3
     chain.join(NEWCOMER, chain.invite(SECRET), SECRET)
     assert [chain.trust(trainer) for trainer in range(3)] == before
-    assert chain.trust(NEWCOMER) == chain.state.params.trust.floor
+    assert chain.trust(NEWCOMER) == 500_000
 
 
 def test_a_newcomer_keeps_the_others_proportions_under_the_prototypes_policy():

@@ -275,8 +275,8 @@ def test_a_removed_trainer_stays_out_until_a_plan_admits_it() -> None:
     assert chain.state.core.trust.entries[gone.public_key].probation
 
 
-@pytest.mark.parametrize("old", ["penalty", "flobc_plus", "flobc", "none"])
-@pytest.mark.parametrize("new", ["penalty", "flobc_plus", "flobc", "none"])
+@pytest.mark.parametrize("old", ["penalty", "flobc", "none"])
+@pytest.mark.parametrize("new", ["penalty", "flobc", "none"])
 def test_the_chain_continues_with_any_trust_policy_and_other_trainers(old: str, new: str) -> None:
     """CHAIN-18"""
     chain = ChangingChain(params=build_params("bsp", policy=old))
@@ -487,3 +487,13 @@ def test_the_operator_learns_what_a_plan_waits_for() -> None:
     assert describe_progress(chain.state, chain.build_plan(round_timeout_ms=1_000)).startswith("0 of the 3")
     chain.approve(NEWCOMERS[0], plan)
     assert "waits for the blocks" in describe_progress(chain.state, plan)
+
+
+@pytest.mark.parametrize(("training", "noise"), [("", (100, 9_090_909)), ('{"learning_rate": 0.001}', (0, 0))])
+def test_only_a_plan_that_changes_the_training_forgets_the_noise(training: str, noise: tuple[int, int]) -> None:
+    """AGG-W10, JOINT-6"""
+    chain = ChangingChain(params=build_joint_params())
+    chain.play_round()
+    plan = chain.build_plan(round_timeout_ms=77_000)
+    chain.carry_out(replace(plan, configuration=replace(plan.configuration, training=training)))
+    assert (chain.state.core.noise_norm, chain.state.core.noise_level) == noise

@@ -87,6 +87,24 @@ def test_a_hidden_update_scores_like_the_median_honest_one(weight: float) -> Non
     assert np.allclose(normalize(hidden - plain), reference, atol=1e-4)
 
 
+def test_attackers_can_hide_behind_training_on_the_common_examples() -> None:
+    def train(start, examples, **_):
+        return start + (toward_common if examples.features.any() else OWN)
+
+    toward_common = OWN + OPTIMUM
+    attack = "adaptive:direction=reverse,harm=2,cover=0"
+    without = build_knowledge(train=train)
+    known = build_knowledge(train=train, common_examples=Examples(np.ones((6, 1)), np.arange(6) % 3))
+    plain = forge(attack, known)
+    for options, knowledge, reference in (
+        ("common=true", known, toward_common),
+        ("common=false", known, OWN),
+        ("common=true", without, OWN),
+    ):
+        hidden = forge(f"{attack},hide=1,{options}", knowledge)
+        assert np.allclose(normalize(hidden - plain), normalize(reference), atol=1e-3), options
+
+
 @pytest.mark.parametrize(
     ("options", "index", "hostile"),
     [

@@ -53,6 +53,21 @@ def test_the_false_votes_are_in_the_blocks(tmp_path) -> None:
     assert bought.count(-1_000_000) > 8
 
 
+def test_the_adaptive_liar_blames_fewer_than_half_of_the_trainers(tmp_path) -> None:
+    """JOINT-6: so its blame is not shared harm. It cannot keep its accomplices' weight (JOINT-7)."""
+    _, blocks = simulate_liars(tmp_path, "adaptive")
+    liar = get_validators(4)[3]
+    attackers = {derive_identity(0, "trainer", number).public_key for number in (4, 5)}
+    for block in blocks:
+        lie = block.body.passes[0].measurements[liar]
+        assert sorted(lie.scores) == [-333_333] * 2 + [0] * 2 + [1_000_000] * 2
+        assert {
+            item.trainer for item, score in zip(block.body.decisions, lie.scores, strict=True) if score > 0
+        } == attackers
+        assert (lie.parent, lie.model) == (0, 0)
+    assert {item.trainer for item in blocks[-1].rejected} == attackers
+
+
 def test_two_seals_are_evidence_and_cost_a_validator_its_votes(tmp_path) -> None:
     # CHAIN-12
     result, blocks = simulate_liars(tmp_path, "equivocating")
