@@ -22,6 +22,7 @@ from flobc.protocol.joint_scoring import (
     count_doubted,
     estimate_noise,
 )
+from flobc.protocol.messages import Fault
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.trust import TrustState
 from flobc.protocol.trust_policies import credit
@@ -98,7 +99,10 @@ def credit_round(state: ChainState, body: Body, evidence: Mapping[int, int]) -> 
     for index, update in describe_judged(state.params, body).items():
         if update.trainer in core.convicted:
             continue
-        if index not in evidence:
+        if body.decisions[index].fault is Fault.NORM_BOUND:
+            # Nobody has scored this update, and a few fast trainers can set the bound that rejected it (ROUND-8).
+            evidence_ppm = 0
+        elif index not in evidence:
             evidence_ppm = PPM if update.accepted else -MAX_EVIDENCE
         elif update.trainer in known_to_differ:
             # A trainer whose data is declared to differ gets at least the evidence of a usual update (TRUST-25). With a

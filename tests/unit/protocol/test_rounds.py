@@ -271,11 +271,10 @@ def test_tiny_updates_cannot_make_honest_ones_faulty():
 
 
 def test_fast_trainers_with_tiny_updates_cannot_shut_the_others_out():
-    """ROUND-7, ROUND-8: however the first bound is set, norms above it raise it, and are rejections only."""
+    """ROUND-7, ROUND-8, TRUST-20: however the first bound is set, norms above it raise it, and cost no later weight."""
     chain = Chain(trainers=5, params=EVERYBODY)
     play_with_norms(chain, 1, 1, 1, 1000, 1000)
     assert bound(chain) == 4
-    before = chain.trust(4)
     for trainer in (0, 1):
         chain.votes(chain.update(trainer, norm=1), GOOD, GOOD, GOOD)
     honest = [chain.update(trainer, norm=1000) for trainer in (2, 3, 4)]
@@ -286,7 +285,7 @@ def test_fast_trainers_with_tiny_updates_cannot_shut_the_others_out():
     block = chain.commit()
     assert sorted(item.fault for item in block.body.decisions)[-3:] == [Fault.NORM_BOUND] * 3
     assert bound(chain) == 4000
-    assert chain.trust(4) >= before - 1
+    assert chain.trust(4) == 1_500_000  # from 2, halfway back to 1
     assert chain.state.core.trust.entries[chain.trainers[4].public_key].probation == 0
 
 

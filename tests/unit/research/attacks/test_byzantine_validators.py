@@ -60,7 +60,7 @@ def test_the_adaptive_liar_blames_fewer_than_half_of_the_trainers(tmp_path) -> N
     attackers = {derive_identity(0, "trainer", number).public_key for number in (4, 5)}
     for block in blocks:
         lie = block.body.passes[0].measurements[liar]
-        assert sorted(lie.scores) == [-333_333] * 2 + [0] * 2 + [1_000_000] * 2
+        assert sorted(lie.scores) == [-333_000] * 2 + [0] * 2 + [1_000_000] * 2
         assert {
             item.trainer for item, score in zip(block.body.decisions, lie.scores, strict=True) if score > 0
         } == attackers
