@@ -30,8 +30,9 @@ class Influence(NamedTuple):
 
     Attributes:
         share: Their part of the weight, from 0 to 1.
-        step: The length of what they add to the round's mean, in median lengths of an update (AGG-W10). Once updates have
-            vanished, the unit is the noise norm instead. It is None if no median of the same round bounds the updates.
+        step: The length of what they add to the round's mean, in median lengths of an update (AGG-W10). Once updates
+            have vanished, the unit is the noise norm instead. It is None if no median of the same round bounds the
+            updates.
     """
 
     share: Fraction

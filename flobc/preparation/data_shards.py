@@ -374,26 +374,30 @@ def build_shards(settings: ResolvedSettings, task: Task) -> Shards:
     return Shards(trainers, validators, splits.test, splits.test_groups, splits, common_examples)
 
 
-def find_common_examples(settings: ResolvedSettings, task: Task, splits: Splits | None = None) -> CommonExamples | None:
+def find_common_examples(
+    settings: ResolvedSettings, task: Task, splits: Splits | None = None, *, origin: str | None = None
+) -> CommonExamples | None:
     """Return the common examples that ``--common-examples`` names, or None (JOINT-3).
 
     Args:
         settings: The settings of a new chain.
         task: The task, which reads the examples.
         splits: Its data, if that is loaded.
+        origin: A value of ``--common-examples`` that the user gave outside the settings, as for a study.
 
     Raises:
         UsageError: If the examples cannot be read, or have no classes although the user asked for them.
     """
-    if settings.common_examples == NO_COMMON_EXAMPLES or settings.params.scoring.mode != "joint":
+    is_suggested = origin is None and settings.sources.get("common_examples") == TASK
+    origin = origin or settings.common_examples
+    if origin == NO_COMMON_EXAMPLES or settings.params.scoring.mode != "joint":
         return None
 
-    is_suggested = settings.sources.get("common_examples") == TASK
     try:
-        pool = _load_pool(settings, task, splits)
+        pool = _load_pool(origin, settings, task, splits)
     except DataError as error:
         if not is_suggested:
-            raise DataError(f"--common-examples {settings.common_examples}: {error}") from error
+            raise DataError(f"--common-examples {origin}: {error}") from error
         # A genesis may be created on a machine without the data.
         logger.warning("A chain that is created here has no common examples, because its data is missing: %s", error)
         return None
@@ -403,16 +407,16 @@ def find_common_examples(settings: ResolvedSettings, task: Task, splits: Splits 
     return build_common_examples(pool, derive_seed(settings.seed, "common examples"))
 
 
-def _load_pool(settings: ResolvedSettings, task: Task, splits: Splits | None) -> Examples:
+def _load_pool(origin: str, settings: ResolvedSettings, task: Task, splits: Splits | None) -> Examples:
     """Return the examples from which the common ones are chosen."""
     source = find_source(settings.data_directory, settings.seed)
-    if settings.common_examples == FROM_DATA:
+    if origin == FROM_DATA:
         return (splits or task.load(source)).validation
 
     # The working directory comes first, because the user has typed this path there.
-    path = expand_path(settings.common_examples)
+    path = expand_path(origin)
     if not path.exists():
-        path = resolve(settings.common_examples, settings.data_directory)
+        path = resolve(origin, settings.data_directory)
     return task.read_examples(source, path) if has_capability(task, FileReadingTask) else read_examples(path)
 
 

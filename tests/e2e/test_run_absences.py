@@ -14,7 +14,6 @@ from flobc.errors import FlobcError
 from flobc.learning.task_api.task import TrainResult
 from flobc.protocol.blocks import Reason
 from flobc.protocol.messages import Presence
-from flobc.protocol.trust import INITIAL_TRUST
 from flobc.research.simulation.engine import SimulationEngine
 from tests.support.embedded import RoundRecorder, Simulation, build_settings
 from tests.support.forgers import ForgedRun, publish_nothing
@@ -103,15 +102,18 @@ def test_without_any_update_no_block_is_made_and_nothing_spins(scheme: str) -> N
 def test_when_all_trainers_attack_the_chain_continues_with_its_model(
     scheme: str, attack: str, scoring: str, reason: Reason
 ) -> None:
-    """ROUND-10, JOINT-9: decided but none accepted is a block with an unchanged model, and trust never runs out."""
+    """ROUND-10, JOINT-9: decided but none accepted is a block with an unchanged model."""
     simulation = Simulation(build_settings(scheme, params={"scoring": scoring}, attacks=(attack,), rounds=2))
     state = simulation.run()
     assert simulation.verify().height == 2
     assert {item.reason for block in simulation.blocks for item in block.body.decisions} == {reason}
     assert {block.header.model for block in simulation.blocks} == {simulation.prepared.genesis.initial_model}
-    # Joint scoring blames no trainer for what most of them do (JOINT-6), so some can gain a reserve.
-    highest = state.params.trust.cap if reason is Reason.BACKSTOP else INITIAL_TRUST
-    assert all(0 < entry.trust <= highest for entry in state.core.trust.entries.values())
+
+    lowest_trust = min(entry.trust for entry in state.core.trust.entries.values())
+    if reason is Reason.BACKSTOP:  # joint scoring blames no trainer for what most of them do (JOINT-6)
+        assert lowest_trust > 0
+    else:  # TRUST-20, TRUST-21
+        assert lowest_trust == (0 if reason is Reason.FAULT else -state.params.trust.cap)
 
 
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])

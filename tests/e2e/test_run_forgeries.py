@@ -19,7 +19,6 @@ from flobc.protocol.trust import INITIAL_TRUST
 from tests.support.dialogue import identity
 from tests.support.embedded import Simulation, build_settings
 from tests.support.forgers import ForgedRun, Forger, forge_chunks, forge_header, resign
-from tests.support.settings import SIMPLE
 
 FORGER = 3
 HONEST = (0, 1, 2)
@@ -81,14 +80,14 @@ def get_trust(simulation: Simulation, index: int) -> int:
 @pytest.mark.slow
 @pytest.mark.parametrize(("codec", "forger", "fault"), FAULTS.values(), ids=FAULTS.keys())
 def test_invalid_payload_is_a_fault_of_its_trainer_alone(codec: str, forger: Forger, fault: Fault) -> None:
-    """ROUND-8: every validator names the same fault, the trainer's trust falls to the floor."""
+    """ROUND-8: every validator names the same fault, the trainer's trust falls to 0."""
     simulation = forge(forger, codec=codec)
     decisions = simulation.get_decisions(FORGER)
     assert [(item.reason, item.fault, item.weight) for item in decisions] == [(Reason.FAULT, fault, 0)] * ROUNDS
     for block in simulation.blocks:
         votes = dict(zip([item.trainer for item in block.body.decisions], block.body.votes, strict=True))
         assert {vote.fault for vote in votes[simulation.trainer_key(FORGER)].votes} == {fault}
-    assert get_trust(simulation, FORGER) == SIMPLE.trust.floor
+    assert get_trust(simulation, FORGER) == 0
     require_honest_unharmed(simulation)
 
 
@@ -301,5 +300,5 @@ def test_two_headers_for_one_identity_are_evidence() -> None:
     simulation = forge(equivocate)
     evidence = [len(block.body.evidence) for block in simulation.blocks]
     assert sum(evidence) >= 1
-    assert get_trust(simulation, FORGER) == SIMPLE.trust.floor
+    assert get_trust(simulation, FORGER) == 0
     require_honest_unharmed(simulation)

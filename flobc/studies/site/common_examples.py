@@ -64,7 +64,7 @@ def choose_common_examples(
     if source is None:
         common = _choose_by_default(settings, task) if public_examples else None
     elif source != FROM_DATA:
-        common = _fit_into_proposal(find_common_examples(replace(settings, common_examples=source), task))
+        common = _fit_into_proposal(find_common_examples(settings, task, origin=source))
     elif public_examples is not None:
         common = _build(_read_public_examples(settings, task, public_examples), settings)
     else:

@@ -30,10 +30,10 @@ def list_rows(examples: Examples) -> set[bytes]:
 
 
 def test_a_validator_fills_the_classes_that_it_lacks_and_gives_all_their_agreed_shares() -> None:
-    common = replace(COMMON, counts=np.array([5, 1, 1, 1, 1, 1]))
+    common = replace(COMMON, counts=np.array([1, 3, 2, 2, 2, 2]))
     sample = ReferenceData(TASK, GENESIS, TWO_CLASSES, common).draw(512, seed=1)
 
-    assert np.bincount(sample.labels).tolist() == [100, 20, 20, 20, 20, 20]
+    assert np.bincount(sample.labels).tolist() == [10, 30, 20, 20, 20, 20]
     assert list_rows(sample[np.flatnonzero(sample.labels < 2)]) <= list_rows(TWO_CLASSES)
     assert list_rows(sample[np.flatnonzero(sample.labels >= 2)]) == list_rows(
         COMMON.examples[np.flatnonzero(LABELS >= 2)]
