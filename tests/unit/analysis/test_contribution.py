@@ -194,7 +194,9 @@ def play_equal_round() -> Block:
     return chain.commit()
 
 
-def estimate_changed(norm_factor: float = 1, score: float = 0.1, novelty: float = 0.1, **changes: object) -> list[float]:
+def estimate_changed(
+    norm_factor: float = 1, score: float = 0.1, novelty: float = 0.1, **changes: object
+) -> list[float]:
     """Return one validator's estimates for a round of equal updates, of which the first is changed."""
     block = play_equal_round()
 
