@@ -78,6 +78,7 @@ def get_stored_path(protocol: int = PROTOCOL_VERSION) -> Path:
 def _propose(sites, name, dataset, **request):
     """Start a study at all sites. Return its settings and task, and its chain with the keys of the sites' nodes."""
     counts = dict.fromkeys(("trainers", "validators", "min_updates"), len(NAMES))
+    request["common_examples"] = "none"  # with them, standing consent would not suffice (STUDY-29)
     settings, task = resolve({"task": _TASK, "sync": "bsp", "rounds": _ROUNDS, **counts, **request})
     seeded = prepare_chain(settings, task)
     training = {key: value for key, value in json.loads(seeded.genesis.training).items() if key != "dp_epsilon"}
