@@ -241,10 +241,10 @@ def build_invalid() -> list[dict[str, str]]:
     no_report = batch.index(b"\x00", 65)
 
     trust = encode(TrustState(dict(sorted(values["state"].trust.entries.items())[:2])))
-    pair_bytes = (len(trust) - 12) // 2
+    pair_bytes = (len(trust) - 8) // 2
     first = trust[4 : 4 + pair_bytes]
-    second = trust[4 + pair_bytes : -8]
-    end = trust[-8:]
+    second = trust[4 + pair_bytes : -4]
+    end = trust[-4:]
 
     decision = encode(values["decision"])
     reason = 32 + 32 + 8 + 2
