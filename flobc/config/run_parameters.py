@@ -150,7 +150,7 @@ class ResolvedSettings:
         _DATA,
         NO_COMMON_EXAMPLES,
         "where to take 20 examples of each class that all validators get, so that one liar cannot mislead them: a file "
-        "or folder in the data's format with its true class shares; from-data: the validation data, which reveals "
+        "or folder in the data's format with its true class shares; from-data: the training data, which reveals "
         "these examples, and is the default for shipped tasks; or none",
         text("a file or folder, from-data or none", metavar="SOURCE"),
         read_if=(when("scoring", "joint"),),

@@ -3,7 +3,7 @@
 Theory of operation: the validator evaluates the model that the block would get. It trains this model and its parent
 briefly on its own shard. The sum of the two directions in which they move is the *reference*. An update's score is its
 cosine with the reference: positive if the validator's training does what the update did, and negative if it undoes it.
-For this training only, common examples fill the classes that the shard lacks (:mod:`flobc.node.reference_data`).
+For this training and for the backstop, common examples fill the classes that the shard lacks (:mod:`flobc.node.reference_data`).
 An update's novelty is its score without what is public in the reference (:mod:`flobc.node.novelty`).
 
 The parent is the last round's model. So a pass costs one evaluation and one short training, or two with Adam, however
@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -84,6 +84,7 @@ class References:
         self._needs_all_steps = False
         self._directions: ByteBoundedMemo[Vector] = ByteBoundedMemo(2, lambda _: 1)
         self._common_sketches: ByteBoundedMemo[Vector] = ByteBoundedMemo(2, lambda _: 1)
+        self._filled_losses: ByteBoundedMemo[float] = ByteBoundedMemo(2, lambda _: 1)
         self._constant_loss: float | None = None
 
     def get_direction(self, digest: bytes, model: Vector, height: int, training: str) -> Vector:
@@ -114,6 +115,22 @@ class References:
         train = partial(self._train_on_common, self._common_examples, model, height, training)
         get_direction = partial(self._engine.common_directions.get, key, train)
         return [self._common_sketches.get(key, lambda: self.public.sketcher.sketch(get_direction()))]
+
+    def list_filled_losses(self, models: Sequence[tuple[bytes, Vector]]) -> list[float]:
+        """Return the losses of models, each with its digest, on a fixed sample of the filled shard (JOINT-3).
+
+        There are none if the validator does not use common examples.
+        """
+        if not self.data.has_common_examples:
+            return []
+        return [self._filled_losses.get(digest, partial(self._evaluate_filled, model)) for digest, model in models]
+
+    def _evaluate_filled(self, model: Vector) -> float:
+        sample = self.data.draw(self._count_reference_examples(), seed=0)
+        return evaluate_many(self._engine.task, [model], sample)[0].loss
+
+    def _count_reference_examples(self) -> int:
+        return min(self._sample_size or REFERENCE_EXAMPLES, REFERENCE_EXAMPLES)
 
     def get_constant_loss(self, parent: Vector, parent_loss: float) -> float:
         """Return the loss of a constant answer. It is measured once (JOINT-3).
@@ -151,8 +168,8 @@ class References:
         """
         whole_round = self._get_settings(height, training)
         try:
-            size = min(self._sample_size or REFERENCE_EXAMPLES, REFERENCE_EXAMPLES)
-            return self._train_within_budget(model, self.data.draw(size, seed), whole_round, seed)
+            sample = self.data.draw(self._count_reference_examples(), seed)
+            return self._train_within_budget(model, sample, whole_round, seed)
         except (TransientError, WorkerDied):
             raise
         except Exception as error:  # a user's task may raise anything; the losses still count, and the round continues
@@ -309,6 +326,9 @@ def assess(
     # evaluates.
     constant_loss = references.get_constant_loss(parent, parent_evaluation.loss)
     evaluation, metric = evaluate(aggregated.result.model, aggregated.model)
+    filled_losses = references.list_filled_losses(
+        [(duty.parent.model, parent), (aggregated.result.model, aggregated.model)]
+    )
 
     scores: tuple[int, ...] = ()
     novelties: tuple[int, ...] = ()
@@ -323,6 +343,7 @@ def assess(
         novelties=novelties,
         constant=encode_loss(constant_loss),
         metric=encode_metric(metric),
+        filled_losses=tuple(map(encode_loss, filled_losses)),
     )
 
 

@@ -2,7 +2,8 @@
 
 Theory of operation: a validator that lacks a class fills up each class to 20 examples with the chain's common
 examples. Every validator then repeats or leaves out examples until its classes have the agreed shares. So all judge an
-update by all classes, and a liar finds no honest validator that agrees with it. Losses and metrics never use this.
+update by all classes, and a liar finds no honest validator that agrees with it. The backstop compares losses
+on these examples too, but the losses and metrics that people see never use them.
 
 Common examples come from the creator of the chain, and wrong ones would mislead all validators at once. So a validator
 that needs them first tests them on the classes that it has. It trains a model without some of its own examples. If the
@@ -53,6 +54,11 @@ class ReferenceData:
         self._shard = shard
         self.refusal = None if common is None else _find_refusal(task, genesis, shard, common)
         self._common = None if self.refusal else common
+
+    @property
+    def has_common_examples(self) -> bool:
+        """Whether the validator uses common examples."""
+        return self._common is not None
 
     def draw(self, count: int, seed: int) -> Examples:
         """Return a sample of about ``count`` examples with the agreed shares, or without common examples the shard."""

@@ -411,7 +411,8 @@ def _load_pool(origin: str, settings: ResolvedSettings, task: Task, splits: Spli
     """Return the examples from which the common ones are chosen."""
     source = find_source(settings.data_directory, settings.seed)
     if origin == FROM_DATA:
-        return (splits or task.load(source)).validation
+        # Not the validation data: whoever trained on them would learn what validators measure with.
+        return (splits or task.load(source)).train
 
     # The working directory comes first, because the user has typed this path there.
     path = expand_path(origin)

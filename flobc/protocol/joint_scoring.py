@@ -96,7 +96,7 @@ def count_doubted(validators: int) -> int:
 
 
 def compute_progress(measurement: Measurement) -> int:
-    """Return the share by which a validator's loss of the parent is below that of a constant answer, in 1e-6 (JOINT-6).
+    """Return the share by which a validator's loss of the parent is below that of a constant answer, in 1e-6 (JOINT-7).
 
     >>> compute_progress(Measurement(encode_loss(0.5), 0, constant=encode_loss(2.0)))
     750000
@@ -116,7 +116,7 @@ class Effects:
     Attributes:
         values: Each update's score times its length, in any common unit. A negative one is harm.
         usual_size: The median magnitude of the established trainers' values.
-        shared_harm: The harm that most established trainers' updates do at least, or 0.
+        shared_harm: The harm of the established trainers' median update, or 0 if it does none.
     """
 
     values: tuple[int, ...]
@@ -139,50 +139,44 @@ def compute_effects(
 
     Examples:
         >>> compute_effects([-3, -2, -1, 9], lengths=[10] * 4, is_established=[True] * 4, active=4)
-        Effects(values=(-30, -20, -10, 90), usual_size=30, shared_harm=20)
+        Effects(values=(-30, -20, -10, 90), usual_size=30, shared_harm=10)
     """
     values = tuple(score * length for score, length in zip(scores, lengths, strict=True))
     usual_values = sorted(itertools.compress(values, is_established))
 
     # If the step is too long, or the validator lacks most kinds of data, it undoes most updates through no fault of
-    # theirs. But no update excuses itself, and a third of the trainers, which can be most of a round's updates, must
-    # not excuse each other.
-    position = max((len(usual_values) - 1) // 2, active // 3, 1)
+    # theirs. But a third of the trainers can be most of a round's updates, and must not excuse each other.
+    position = max(len(usual_values) // 2, active // 3)
     shared_harm = max(0, -usual_values[position]) if position < len(usual_values) else 0
 
     return Effects(values, usual_size=median_high(map(abs, usual_values)), shared_harm=shared_harm)
 
 
-def estimate_noise(effects: Sequence[Effects], progress: Sequence[int]) -> int:
-    """Return how large an effect must be to mean anything, judging by one round (JOINT-6).
-
-    For a model that only guesses, it is about ``NOISE_SHARE_PPM`` of the usual effect. The share approaches 1 as the
-    loss vanishes, because a chain may start from a model that has already converged.
-
-    Args:
-        effects: The effects for each validator.
-        progress: Each validator's progress of the parent model, in 1e-6 (``compute_progress``).
-
-    Examples:
-        >>> effects = [Effects(values=(), usual_size=1100, shared_harm=0)]
-        >>> [estimate_noise(effects, [progress]) for progress in (0, 900_000)]
-        [100, 550]
-    """
-    usual_size = median_low(validator_effects.usual_size for validator_effects in effects)
-    remaining_loss_ppm = PPM - median_low(progress)
-    return usual_size * NOISE_SHARE_PPM // (NOISE_SHARE_PPM + remaining_loss_ppm)
+def compute_usual_effect(effects: Sequence[Effects]) -> int:
+    """Return the validators' lower median of the usual size of an effect (JOINT-6)."""
+    return median_low(validator_effects.usual_size for validator_effects in effects)
 
 
-def compute_evidence(effects: Sequence[Effects], *, noise: int, trust: Sequence[int], doubted: int) -> list[int]:
+def compute_evidence(
+    effects: Sequence[Effects],
+    *,
+    noise: int,
+    progress: int,
+    trust: Sequence[int],
+    is_established: Sequence[bool],
+    doubted: int,
+) -> list[int]:
     """Return how far each scored update speaks for or against its trainer, in 1e-6 (JOINT-7).
 
-    Each validator's effects become *gains*, in which a usual update has 1,000,000. So has one whose effect is far below
-    the noise. An update's evidence is its mean gain, without the highest and the lowest ones, which may be lies.
+    Each validator's effects become *gains*, in which a usual update has 1,000,000 while the noise is small. An update's
+    evidence is its mean gain without the highest and the lowest ones, which may be lies, plus a *tolerance*.
 
     Args:
         effects: The effects for each validator.
         noise: The chain's noise level, in the unit of the effects.
-        trust: The trust of each update's trainer before the round, in 1e-6. Harm is tolerated in proportion to it.
+        progress: The validators' lower median of the model's progress, in 1e-6 (``compute_progress``).
+        trust: The trust of each update's trainer before the round, in 1e-6.
+        is_established: For each update, whether its trainer is established. One must be.
         doubted: The number of validators that may lie (``count_doubted``).
 
     Examples:
@@ -190,35 +184,50 @@ def compute_evidence(effects: Sequence[Effects], *, noise: int, trust: Sequence[
 
         >>> honest = Effects(values=(90, 90, -110), usual_size=90, shared_harm=0)
         >>> liar = Effects(values=(0, 0, 1000), usual_size=0, shared_harm=0)
-        >>> compute_evidence([honest] * 3 + [liar], noise=10, trust=[PPM] * 3, doubted=1)
+        >>> shared = {"progress": 0, "trust": [PPM] * 3, "is_established": [True] * 3, "doubted": 1}
+        >>> compute_evidence([honest] * 3 + [liar], noise=10, **shared)
         [1000000, 1000000, -1000000]
 
         Far below the noise, the same effects say nothing against it:
 
-        >>> compute_evidence([honest] * 3 + [liar], noise=9910, trust=[PPM] * 3, doubted=1)
+        >>> compute_evidence([honest] * 3 + [liar], noise=9910, **shared)
         [1000000, 1000000, 980000]
     """
-    gains_by_validator = [_compute_gains(validator_effects, noise, trust) for validator_effects in effects]
-
-    evidence = []
+    gains_by_validator = [_compute_gains(validator_effects, noise) for validator_effects in effects]
+    mean_gains = []
     for gains in zip(*gains_by_validator, strict=True):
         believed_gains = sorted(gains)[doubted : len(gains) - doubted]
-        evidence.append(sum(believed_gains) // len(believed_gains))
-    return evidence
+        mean_gains.append(sum(believed_gains) // len(believed_gains))
+
+    # Harm is no evidence if it is below the noise level, or if validators disagree by as much. And the better a model
+    # fits, the more honest updates cancel each other.
+    usual_effect = compute_usual_effect(effects)
+    tolerance = (noise * PPM + usual_effect * progress) // max(1, noise + usual_effect)
+    tolerance += _measure_disagreement(gains_by_validator, mean_gains, is_established)
+
+    # The tolerance shrinks with the trust, or an attacker would keep the weight at which its harm just passes.
+    return [
+        gain + tolerance * max(0, min(trainer_trust, PPM)) // PPM
+        for gain, trainer_trust in zip(mean_gains, trust, strict=True)
+    ]
 
 
-def _compute_gains(effects: Effects, noise: int, trust: Sequence[int]) -> list[int]:
+def _compute_gains(effects: Effects, noise: int) -> list[int]:
     """Return one validator's gain of each update, in 1e-6 and within +-``MAX_EVIDENCE`` (JOINT-7)."""
     unit = max(1, effects.usual_size + noise)
+    gains = ((effect + effects.shared_harm) * PPM // unit for effect in effects.values)
+    return [max(-MAX_EVIDENCE, min(gain, MAX_EVIDENCE)) for gain in gains]
 
-    gains = []
-    for effect, trainer_trust in zip(effects.values, trust, strict=True):
-        # Honest updates scatter around the shared harm by about its size. The tolerance shrinks with the trust, or an
-        # attacker would keep the weight at which its harm just passes as noise.
-        tolerance = (noise + effects.shared_harm) * max(0, min(trainer_trust, PPM)) // PPM
-        gain = (effect + effects.shared_harm + tolerance) * PPM // unit
-        gains.append(max(-MAX_EVIDENCE, min(gain, MAX_EVIDENCE)))
-    return gains
+
+def _measure_disagreement(
+    gains_by_validator: Sequence[Sequence[int]], mean_gains: Sequence[int], is_established: Sequence[bool]
+) -> int:
+    """Return how far the median validator's gains of the established trainers lie from the mean gains, in 1e-6."""
+    distances = []
+    for gains in gains_by_validator:
+        differences = (abs(gain - mean_gain) for gain, mean_gain in zip(gains, mean_gains, strict=True))
+        distances.append(sum(itertools.compress(differences, is_established)) // sum(is_established))
+    return median_low(distances)
 
 
 def extend_losses(recent: RecentLosses, measurements: Mapping[bytes, Measurement]) -> dict[bytes, tuple[int, ...]]:

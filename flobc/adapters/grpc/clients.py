@@ -155,9 +155,9 @@ def _skip_update_header(cursor: _Cursor) -> None:
 def _require_passes(cursor: _Cursor, num_decisions: int) -> None:
     """Check that a block has few scoring passes, and that none of their lists is longer than its decisions."""
 
-    def skip_list() -> None:
+    def skip_list(longest: int = num_decisions) -> None:
         length = cursor.read_length()
-        if length > num_decisions:
+        if length > longest:
             raise DataError(f"a scoring pass lists {length} values for the block's {num_decisions} decisions")
         cursor.skip(length * 4)
 
@@ -173,6 +173,7 @@ def _require_passes(cursor: _Cursor, num_decisions: int) -> None:
             skip_list()  # the scores
             skip_list()  # the novelties
             cursor.skip(4 + 8)  # the loss of a constant answer, and the metric
+            skip_list(longest=2)  # the losses with common examples
 
 
 DEFAULT_TIMEOUTS = Timeouts()

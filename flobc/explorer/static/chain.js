@@ -121,6 +121,7 @@ export function readPass(hex) {
     reader.skipList(4); // scores
     reader.skipList(4); // novelties
     reader.move(4 + 8); // the loss of a constant answer, and the metric
+    reader.skipList(4); // the losses with common examples
   }
   return reader.end(rows);
 }

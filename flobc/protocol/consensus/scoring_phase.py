@@ -126,7 +126,13 @@ def _validate_measurement(measurement: Measurement, num_scored: int, max_score: 
         raise RemoteProtocolError(
             "JOINT-4", expected=f"scores and novelties within +-{max_score}", actual="a larger one"
         )
-    if not all(map(is_finite, (measurement.parent, measurement.model, measurement.constant))):
+
+    if len(measurement.filled_losses) not in (0, 2):
+        actual = str(len(measurement.filled_losses))
+        raise RemoteProtocolError("JOINT-4", expected="two losses with common examples, or none", actual=actual)
+    if not all(
+        map(is_finite, (measurement.parent, measurement.model, measurement.constant, *measurement.filled_losses))
+    ):
         raise RemoteProtocolError("JOINT-4", expected="finite losses", actual="one that is not finite")
 
 
@@ -204,10 +210,11 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
         if reweighed_updates is not None:
             return _start_next_pass(state, replace(scoring, updates=reweighed_updates), passes), False
 
-    recent_losses = extend_losses(state.core.recent_losses, finished_pass.measurements)
-    is_refused = _is_refused(state, finished_pass, recent_losses)
+    judged_pass = _prefer_filled_losses(finished_pass)
+    recent_losses = extend_losses(state.core.recent_losses, judged_pass.measurements)
+    is_refused = _is_refused(state, judged_pass, recent_losses)
     if is_masked:
-        is_refused = is_masked_step_refused(state, finished_pass, recent_losses, is_regression=is_refused)
+        is_refused = is_masked_step_refused(state, judged_pass, recent_losses, is_regression=is_refused)
 
     # The backoff grows even after the last pass, because the next round starts from it.
     if is_refused and state.core.backoff < MAX_PASSES:
@@ -220,7 +227,7 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
     if is_refused:
         body = hold_back(body, Reason.BACKSTOP)
         finished_pass = replace(finished_pass, backstop=Backstop.NO_STEP)
-    elif not has_risen(state.params.scoring, finished_pass.measurements, count_doubted(len(state.validators))):
+    elif not has_risen(state.params.scoring, judged_pass.measurements, count_doubted(len(state.validators))):
         state = _set_backoff(state, max(state.core.backoff - 1, 0))
 
     core = end_masked_round(state.core, finished_pass) if is_masked else state.core
@@ -252,6 +259,19 @@ def _weigh_again(state: ChainState, updates: Body, first_pass: ScoringPass) -> B
     reweighed_updates = _weigh_trusted(replace(state, core=lowered_core), updates)
     pairs = zip(updates.decisions, reweighed_updates.decisions, strict=True)
     return reweighed_updates if any(2 * new.weight < old.weight for old, new in pairs) else None
+
+
+def _prefer_filled_losses(finished_pass: ScoringPass) -> ScoringPass:
+    """Return the pass with the losses by which the backstop judges it (JOINT-8).
+
+    A validator with few classes welcomes a step that sacrifices all others, and a liar would be its second vote.
+    """
+    measurements = dict(finished_pass.measurements)
+    for validator, measurement in finished_pass.measurements.items():
+        if measurement.filled_losses:
+            parent_loss, model_loss = measurement.filled_losses
+            measurements[validator] = replace(measurement, parent=parent_loss, model=model_loss)
+    return replace(finished_pass, measurements=measurements)
 
 
 def _is_refused(state: ChainState, finished_pass: ScoringPass, recent_losses: RecentLosses) -> bool:

@@ -15,15 +15,16 @@ from flobc.protocol.encoding import replace_fields
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import (
     MAX_EVIDENCE,
+    NOISE_SHARE_PPM,
     Effects,
     compute_effects,
     compute_evidence,
     compute_progress,
+    compute_usual_effect,
     count_doubted,
-    estimate_noise,
 )
 from flobc.protocol.messages import Fault
-from flobc.protocol.parameter_fields import PPM
+from flobc.protocol.parameter_fields import PPM, compute_lower_median
 from flobc.protocol.trust import TrustState
 from flobc.protocol.trust_policies import credit
 
@@ -42,12 +43,16 @@ def find_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
 
 def judge_updates(state: ChainState, updates: Body, first_pass: ScoringPass) -> dict[int, int]:
     """Return the evidence that a round's first pass gives in 1e-6, by the index of the decision (JOINT-7)."""
-    entries = state.core.trust.entries
-    trust = [entries[updates.decisions[index].trainer].trust for index in updates.scored]
+    trainers = [updates.decisions[index].trainer for index in updates.scored]
+    established_trainers = select_established(state, set(trainers))
+    progress = [compute_progress(measurement) for measurement in first_pass.measurements.values()]
+
     evidence = compute_evidence(
         _list_effects(state, updates, first_pass),
         noise=state.core.noise_level,
-        trust=trust,
+        progress=compute_lower_median(progress),
+        trust=[state.core.trust.entries[trainer].trust for trainer in trainers],
+        is_established=[trainer in established_trainers for trainer in trainers],
         doubted=count_doubted(len(state.validators)),
     )
     return dict(zip(updates.scored, evidence, strict=True))
@@ -55,8 +60,7 @@ def judge_updates(state: ChainState, updates: Body, first_pass: ScoringPass) -> 
 
 def raise_noise_level(state: ChainState, updates: Body, first_pass: ScoringPass) -> ChainState:
     """Return the state with the noise level of this round, if that is the highest so far (JOINT-6)."""
-    progress = [compute_progress(measurement) for measurement in first_pass.measurements.values()]
-    noise_level = estimate_noise(_list_effects(state, updates, first_pass), progress)
+    noise_level = compute_usual_effect(_list_effects(state, updates, first_pass)) * NOISE_SHARE_PPM // PPM
 
     # Under ``ssp`` and ``bap``, a round may have only attackers' updates. They must not make all later harm noise, so
     # the level is at most the effect of a vanished update with the highest score.
@@ -103,7 +107,7 @@ def credit_round(state: ChainState, body: Body, evidence: Mapping[int, int]) -> 
             # Nobody has scored this update, and a few fast trainers can set the bound that rejected it (ROUND-8).
             evidence_ppm = 0
         elif index not in evidence:
-            evidence_ppm = PPM if update.accepted else -MAX_EVIDENCE
+            evidence_ppm = PPM if update.accepted else -PPM
         elif update.trainer in known_to_differ:
             # A trainer whose data is declared to differ gets at least the evidence of a usual update (TRUST-25). With a
             # floor of 0, the trust that it lost before a plan declared this would hardly return.

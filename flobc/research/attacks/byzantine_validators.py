@@ -365,14 +365,14 @@ class Collusion(_BiasedVotes):
 
     def falsify_model(self, measured: Measurement) -> Measurement:
         """Return a measurement that never objects to the model."""
-        return replace(measured, model=encode_loss(0))
+        return replace(measured, model=encode_loss(0), filled_losses=())
 
 
 class AdaptiveCollusion(Collusion):
     """Helps attacking trainers like ``collusion``, but knows the rule of joint scoring (JOINT-6, JOINT-7).
 
     Blame that most updates share counts against none. So it blames only the honest trainers with the lowest trust,
-    fewer than half of all, and gives the others 0. It also finds the parent model perfect, to raise the noise level.
+    fewer than half of all, and gives the others 0. It also finds the parent model perfect, which raises the tolerance.
     """
 
     def choose_score(self, header: UpdateHeader, validator: DishonestValidator) -> int | None:
@@ -391,7 +391,7 @@ class AdaptiveCollusion(Collusion):
 
     def falsify_model(self, measured: Measurement) -> Measurement:
         """Return a measurement in which the parent and the model are perfect."""
-        return replace(measured, parent=encode_loss(0), model=encode_loss(0))
+        return replace(measured, parent=encode_loss(0), model=encode_loss(0), filled_losses=())
 
 
 @dataclass
