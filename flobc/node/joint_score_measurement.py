@@ -3,8 +3,9 @@
 Theory of operation: the validator evaluates the model that the block would get. It trains this model and its parent
 briefly on its own shard. The sum of the two directions in which they move is the *reference*. An update's score is its
 cosine with the reference: positive if the validator's training does what the update did, and negative if it undoes it.
-For this training and for the backstop, common examples fill the classes that the shard lacks (:mod:`flobc.node.reference_data`).
-An update's novelty is its score without what is public in the reference (:mod:`flobc.node.novelty`).
+For this training and for the backstop, common examples fill the classes that the shard lacks
+(:mod:`flobc.node.reference_data`). An update's novelty is its score without what is public in the reference
+(:mod:`flobc.node.novelty`).
 
 The parent is the last round's model. So a pass costs one evaluation and one short training, or two with Adam, however
 many trainers there are. Common examples add one more. Each update adds only two dot products.

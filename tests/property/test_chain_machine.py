@@ -424,6 +424,7 @@ class AttackedJointChain(AttackedChain):
         true = self.chain.build_assessment(LIAR)
         scores = tuple(data.draw(st.integers(-SCORE_ONE, SCORE_ONE + 1)) for _ in true.measurement.scores)
         lie = Measurement(data.draw(any_bits), data.draw(any_bits), scores, scores, data.draw(any_bits))
+        lie = replace(lie, filled_losses=data.draw(st.just(()) | st.tuples(any_bits, any_bits)))
         self.attempt_say(replace(true, measurement=lie), self.chain.validators[LIAR])
 
     @rule()

@@ -12,8 +12,8 @@ from flobc.protocol.joint_scoring import (
     compute_effects,
     compute_evidence,
     compute_progress,
+    compute_usual_effect,
     encode_loss,
-    estimate_noise,
     extend_losses,
     is_finite,
     is_regression,
@@ -29,11 +29,12 @@ UPDATES = 5
 DEFAULT = ScoringParams()
 PENALTY = TrustParams(policy="penalty")
 TRAINER = b"t" * 32
+NO_TRUST = (0,) * UPDATES
+"""Without trust there is no tolerance, so the evidence is the mean gain."""
 
 rows = st.lists(st.integers(-SCORE_ONE, SCORE_ONE), min_size=UPDATES, max_size=UPDATES)
 sizes = st.lists(st.integers(1, 2**20), min_size=UPDATES, max_size=UPDATES)
 noise_levels = st.integers(0, 2**40)
-trusts = st.lists(st.integers(-PENALTY.cap, PENALTY.cap), min_size=UPDATES, max_size=UPDATES)
 losses = st.floats(width=32, allow_nan=False, allow_infinity=False).map(encode_loss)
 
 
@@ -50,7 +51,11 @@ def list_effects(scores, lengths):
 
 
 def judge(scores, faulty, lengths, noise=0, trust=(INITIAL_TRUST // 2,) * UPDATES):
-    return compute_evidence(list_effects(scores, lengths), noise=noise, trust=trust, doubted=faulty)
+    effects = list_effects(scores, lengths)
+    is_established = [True] * UPDATES
+    return compute_evidence(
+        effects, noise=noise, progress=0, trust=trust, is_established=is_established, doubted=faulty
+    )
 
 
 @given(st.floats(width=32))
@@ -62,24 +67,34 @@ def test_a_loss_is_read_exactly(loss):
     assert read_loss(bits) == int(math.ldexp(expected, LOSS_UNIT_BITS))
 
 
-@given(passes(), sizes, noise_levels, trusts)
-def test_liars_move_no_evidence_out_of_the_honest_range(given_pass, lengths, noise, trust):
+@given(passes(), sizes, noise_levels)
+def test_liars_move_no_mean_gain_out_of_the_honest_range(given_pass, lengths, noise):
     """JOINT-7."""
     honest, lies = given_pass
-    alone = [judge([own], 0, lengths, noise, trust) for own in honest]
-    evidence = judge(honest + lies, len(lies), lengths, noise, trust)
-    for value, gains in zip(evidence, zip(*alone, strict=True), strict=True):
+    alone = [judge([own], 0, lengths, noise, NO_TRUST) for own in honest]
+    mean_gains = judge(honest + lies, len(lies), lengths, noise, NO_TRUST)
+    for value, gains in zip(mean_gains, zip(*alone, strict=True), strict=True):
         assert min(gains) <= value <= max(gains)
 
 
-@given(passes(st.tuples(rows, st.integers(0, PPM))), sizes)
-def test_liars_move_the_noise_level_only_as_far_as_honest_sizes_and_progress_go(given_pass, lengths):
-    """JOINT-6: the size and the progress may come from two different honest validators."""
+@given(passes(), sizes)
+def test_liars_raise_the_disagreement_no_further_than_honest_gains_differ(given_pass, lengths):
+    """JOINT-7: without noise and progress, the tolerance is the disagreement."""
     honest, lies = given_pass
-    scores, progress = zip(*honest, *lies, strict=True)
-    effects = list_effects(scores, lengths)
-    levels = [estimate_noise([own], [share]) for own in effects[: len(honest)] for share in progress[: len(honest)]]
-    assert min(levels) <= estimate_noise(effects, progress) <= max(levels)
+    alone = [judge([own], 0, lengths, trust=NO_TRUST) for own in honest]
+    honest_spread = sum(max(gains) - min(gains) for gains in zip(*alone, strict=True)) // UPDATES
+
+    trusted = judge(honest + lies, len(lies), lengths, trust=[INITIAL_TRUST] * UPDATES)
+    distrusted = judge(honest + lies, len(lies), lengths, trust=NO_TRUST)
+    assert 0 <= trusted[0] - distrusted[0] <= honest_spread
+
+
+@given(passes(), sizes)
+def test_liars_move_the_usual_effect_only_as_far_as_honest_ones_go(given_pass, lengths):
+    """JOINT-6: and with it the noise level."""
+    honest, lies = given_pass
+    honest_sizes = [effects.usual_size for effects in list_effects(honest, lengths)]
+    assert min(honest_sizes) <= compute_usual_effect(list_effects(honest + lies, lengths)) <= max(honest_sizes)
 
 
 @given(st.lists(rows, min_size=4, max_size=4), sizes)
@@ -90,7 +105,7 @@ def test_harm_below_the_noise_level_is_no_evidence_against_a_trusted_trainer(sco
 
 @given(losses, losses)
 def test_progress_is_a_share_and_needs_a_loss_below_that_of_a_constant_answer(parent, constant):
-    """JOINT-6: also for losses of 0 or less."""
+    """JOINT-7: also for losses of 0 or less."""
     progress = compute_progress(Measurement(parent, 0, constant=constant))
     assert 0 <= progress <= (PPM if read_loss(parent) < read_loss(constant) else 0)
 

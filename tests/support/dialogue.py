@@ -242,6 +242,8 @@ class Chain:
         self,
         validator: int,
         scores: Mapping[int, float] | None = None,
+        *,
+        filled_losses: tuple[float, ...] = (),
         **losses: float,
     ) -> Assessment:
         """An unsigned assessment of the current pass. ``scores`` go by the trainer's index, or -1 for newcomers.
@@ -261,6 +263,7 @@ class Chain:
             scores=cosines,
             novelties=cosines,
             constant=encode_loss(losses.get("constant", 1.0)),
+            filled_losses=tuple(map(encode_loss, filled_losses)),
         )
         key = self.validators[validator].public_key
         return Assessment(self.state.chain, key, scoring.height, scoring.number, measured)
@@ -269,7 +272,7 @@ class Chain:
         self,
         scores: Mapping[int, float] | None = None,
         by: Iterable[int] | None = None,
-        **losses: float,
+        **losses: Any,
     ) -> None:
         """These validators (default: all that the pass waits for) assess it alike; see ``build_assessment``."""
         if by is None:

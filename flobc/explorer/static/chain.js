@@ -112,16 +112,18 @@ export function readDecision(hex) {
   return reader.end({ ...decision, explanation });
 }
 
-// Read what pages show of a scoring pass: for each validator, the losses of the parent and the model.
+// Read what pages show of a scoring pass: for each validator, the losses of the parent and the model, and then the
+// same two with common examples, if it states them.
 export function readPass(hex) {
   const reader = new Reader(hexToBytes(hex)), backstop = BACKSTOPS[reader.u8()], rows = [];
   reader.skipList(4); // weights
   for (let left = reader.u32(); left > 0; left--) {
-    rows.push({ backstop, validator: reader.digest(), losses: [reader.f32(), reader.f32()] });
+    const validator = reader.digest(), losses = [reader.f32(), reader.f32()];
     reader.skipList(4); // scores
     reader.skipList(4); // novelties
     reader.move(4 + 8); // the loss of a constant answer, and the metric
-    reader.skipList(4); // the losses with common examples
+    for (let filled = reader.u32(); filled > 0; filled--) losses.push(reader.f32());
+    rows.push({ backstop, validator, losses });
   }
   return reader.end(rows);
 }

@@ -54,6 +54,7 @@ function requirePasses(passes) {
     const validator = row.cells[2].querySelector("code").textContent;
     const found = signed[place];
     const same = number === found.number && backstop === found.backstop && found.validator.startsWith(validator)
+      && losses.length === found.losses.length
       && found.losses.every((loss, index) => isLoss(losses[index], loss));
     require(same, `this page shows other losses in pass ${number} than the signed block`);
   });

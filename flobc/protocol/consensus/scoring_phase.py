@@ -230,7 +230,7 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
     elif not has_risen(state.params.scoring, judged_pass.measurements, count_doubted(len(state.validators))):
         state = _set_backoff(state, max(state.core.backoff - 1, 0))
 
-    core = end_masked_round(state.core, finished_pass) if is_masked else state.core
+    core = end_masked_round(state.core, _prefer_filled_losses(finished_pass)) if is_masked else state.core
     final_scoring = replace(scoring, body=body, current=finished_pass)
     return replace(state, core=replace(core, recent_losses=recent_losses), scoring=final_scoring), True
 

@@ -44,6 +44,9 @@ LIES = {
     "passes": with_body(passes=(ScoringPass(Backstop.NONE, (), {}),) * MANY),
     "weights": with_body(passes=(ScoringPass(Backstop.NONE, (0,) * MANY, {}),)),
     "scores": with_body(passes=(ScoringPass(Backstop.NONE, (), {bytes(32): Measurement(0, 0, (0,) * MANY)}),)),
+    "filled losses": with_body(
+        passes=(ScoringPass(Backstop.NONE, (), {bytes(32): Measurement(0, 0, filled_losses=(0,) * 3)}),)
+    ),
     "headers": with_body(headers=()),
     "count": lambda block: replace(block, header=replace(block.header, num_decisions=7)),
 }

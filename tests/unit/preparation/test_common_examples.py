@@ -111,6 +111,8 @@ def test_common_examples_change_the_scores_but_not_the_losses_of_the_validators(
     measurements = [list(body.passes[0].measurements.values()) for body in (alike, unlike)]
 
     assert [item.parent for item in measurements[0]] == [item.parent for item in measurements[1]]
+    assert [{len(item.filled_losses) for item in part} for part in measurements] == [{2}, {0}]
+    assert all(item.filled_losses[0] != item.parent for item in measurements[0])
     # The trainers' data is IID, so a validator with all classes agrees more with each of them.
     scores = [[score for item in part for score in item.scores] for part in measurements]
     assert min(scores[0]) > max(scores[1])

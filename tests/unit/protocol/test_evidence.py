@@ -10,16 +10,17 @@ from flobc.protocol.quorum import get_quorum
 @pytest.mark.parametrize(
     ("scores", "active", "usual_size", "shared_harm"),
     [
-        ([-5], 1, 5, 0),  # no update excuses itself
+        ([-5], 1, 5, 5),
         ([-5, -3], 2, 5, 3),
         ([-5, 3], 2, 5, 0),
         ([-1, -5, -3], 3, 3, 3),
         ([-5, 1, 3], 3, 3, 0),
-        ([-7, -5, 1, 3], 4, 5, 5),
+        ([-7, -5, 1, 3], 4, 5, 0),
+        ([-7, -5, -1, 3], 4, 5, 1),
         ([-7, 1, 3, 5], 4, 5, 0),
         ([-7, -5, 1, 2, 3], 5, 3, 0),
-        ([-7, -5, -3, -1], 6, 5, 3),  # a third of the active trainers do not excuse each other
-        ([-7, -5, -3, -1], 9, 5, 1),
+        ([-7, -5, -3, -1], 6, 5, 3),
+        ([-7, -5, -3, -1], 9, 5, 1),  # a third of the active trainers do not excuse each other
         ([-7, -5, -3, -1], 12, 5, 0),
     ],
 )
@@ -35,27 +36,69 @@ def test_only_established_trainers_say_what_is_usual():
     assert effects == Effects((2, 3, -9, -9, -9), usual_size=3, shared_harm=0)
 
 
+def judge(effects, *, noise=0, progress=0.0, trust=1.0, is_established=None, doubted=0):
+    """Return the evidence in units of 1. All trainers have the same trust, and are established by default."""
+    num_updates = len(effects[0].values)
+    evidence = compute_evidence(
+        effects,
+        noise=noise,
+        progress=round(progress * PPM),
+        trust=[round(trust * PPM)] * num_updates,
+        is_established=is_established or [True] * num_updates,
+        doubted=doubted,
+    )
+    return [value / PPM for value in evidence]
+
+
 @pytest.mark.parametrize(
-    ("effect", "trust", "gain"),
+    ("effect", "trust", "evidence"),
     [
-        (-50, 3.0, 0.1),  # (-50 + 20 + 1 * (20 + 20)) / (80 + 20)
-        (-50, 1.0, 0.1),
-        (-50, 0.5, -0.1),
+        (-50, 3.0, -0.1),  # (-50 + 20) / (80 + 20) + 1 * 20 / (80 + 20)
+        (-50, 1.0, -0.1),
+        (-50, 0.5, -0.2),
         (-50, 0.0, -0.3),
         (-50, -3.0, -0.3),
-        (-1000, 1.0, -3),
-        (1000, 1.0, 3),
+        (-1000, 1.0, -2.8),  # only the gain is limited
+        (1000, 1.0, 3.2),
     ],
 )
-def test_the_tolerance_shrinks_with_the_trust(effect, trust, gain):
+def test_the_tolerance_shrinks_with_the_trust(effect, trust, evidence):
     """JOINT-7."""
-    effects = Effects((effect,), usual_size=80, shared_harm=20)
-    assert compute_evidence([effects], noise=20, trust=[round(trust * PPM)], doubted=0) == [round(gain * PPM)]
+    assert judge([Effects((effect,), usual_size=80, shared_harm=20)], noise=20, trust=trust) == [evidence]
+
+
+@pytest.mark.parametrize(("progress", "tolerance"), [(0.0, 0.2), (0.5, 0.6), (1.0, 1.0)])
+def test_the_tolerance_grows_with_the_progress(progress, tolerance):
+    """JOINT-7: it is (20 + 80 p) / (20 + 80)."""
+    assert judge([Effects((0,), usual_size=80, shared_harm=0)], noise=20, progress=progress) == [tolerance]
+
+
+def list_effects(*values_by_validator):
+    return [Effects(values, usual_size=100, shared_harm=0) for values in values_by_validator]
+
+
+def test_the_tolerance_grows_with_the_disagreement():
+    """JOINT-7: the mean gains are 1 and -1, and the validators lie 0.3, 0 and 0.5 from them."""
+    effects = list_effects((60, -80), (100, -100), (120, -180))
+    assert judge(effects, doubted=1) == [1.3, -0.7]
+    assert judge(effects, doubted=1, trust=0) == [1, -1]
+
+
+def test_a_liar_alone_makes_no_disagreement():
+    """JOINT-7."""
+    assert judge(list_effects(*[(100, -100)] * 3, (-300, 300)), doubted=1) == [1, -1]
+
+
+def test_disagreement_about_newcomers_does_not_count():
+    """JOINT-7: or a crowd of them could raise everybody's tolerance."""
+    effects = list_effects((100, -200), (100, 0), (100, 200))
+    assert judge(effects, doubted=1) == [2, 1]
+    assert judge(effects, doubted=1, is_established=[True, False]) == [1, 0]
 
 
 def test_updates_without_any_effect_give_no_evidence_before_there_is_noise():
     """JOINT-7."""
-    assert compute_evidence([Effects((0,), 0, 0)], noise=0, trust=[PPM], doubted=0) == [0]
+    assert judge([Effects((0,), 0, 0)]) == [0]
 
 
 def test_every_quorum_leaves_a_gain_to_believe():

@@ -1,7 +1,7 @@
 """The scoring phase of a round, played through real records (spec/JOINT.md).
 
-Unless a test says otherwise, a usual update has the score 0.1, and the noise level is an eleventh of its effect. So x
-times this score gains (11 x + t) / 12 at the trust t (JOINT-7).
+Unless a test says otherwise, a usual update has the score 0.1, and the noise level is a tenth of its effect. So x
+times this score has the evidence (10 x + t) / 11 at the trust t (JOINT-7).
 """
 
 from __future__ import annotations
@@ -29,6 +29,11 @@ HARMFUL = -1.0
 """Ten times as far from 0 as the score of a useful update."""
 REFUSED = 9.0
 """A loss to which validators object. The parent's loss is 1."""
+TOLERANCE = PPM // 11
+AFTER_HELP = INITIAL_TRUST + 10 * PPM // 11 + TOLERANCE
+"""The trust after one usual update."""
+AFTER_HARM = INITIAL_TRUST - 3 * PPM + TOLERANCE
+"""The trust after one update with the lowest gain."""
 NESTEROV = replace(SIMPLE.optimizer, name="nesterov")
 
 
@@ -134,7 +139,7 @@ def test_a_conviction_or_a_join_in_a_later_pass_changes_no_weight():
     chain.send(chain.evidence(chain.update(0), chain.update(0, norm=7)))
     chain.join(identity("newcomer"))
     assert [item.weight for item in finish(chain).accepted] == [WEIGHT_ONE // 4] * 4
-    assert [chain.trust(at) for at in (0, 1, 4, identity("newcomer"))] == [0, 2 * PPM, -2 * PPM, PPM // 2]
+    assert [chain.trust(at) for at in (0, 1, 4, identity("newcomer"))] == [0, AFTER_HELP, AFTER_HARM, PPM // 2]
 
 
 @pytest.mark.parametrize("scoring", ["joint", "none"])
@@ -167,6 +172,10 @@ NOT_A_NUMBER = 0xFFC00000
                 {"model": NOT_A_NUMBER},
                 {"constant": INFINITE},
                 {"constant": NOT_A_NUMBER},
+                {"filled_losses": (0,)},
+                {"filled_losses": (0,) * 3},
+                {"filled_losses": (INFINITE, 0)},
+                {"filled_losses": (0, NOT_A_NUMBER)},
             )
         ),
     ],
@@ -201,7 +210,7 @@ def test_invalid_sender_or_moment_of_an_assessment():
 def test_the_largest_assessment_fits_into_a_record():
     """WIRE-11, CHAIN-4."""
     many = (0,) * MAX_JOINT_TRAINERS
-    largest = Assessment(bytes(32), bytes(32), 1, 0, Measurement(0, 0, many, many))
+    largest = Assessment(bytes(32), bytes(32), 1, 0, Measurement(0, 0, many, many, filled_losses=(0, 0)))
     assert len(encode_record(largest)) <= MAX_RECORD_BYTES
     with pytest.raises(UsageError, match="at most 25000 trainers"):
         Chain(params=build_joint_params(max_trainers=MAX_JOINT_TRAINERS + 1))
@@ -280,7 +289,7 @@ def test_a_harmful_trainer_loses_its_weight_in_the_same_round():
     """JOINT-2, JOINT-10, TRUST-20, AGG-W3: it costs a second pass only once, and does not shorten the step."""
     chain = start(min_total_weight_ppm=1_000_000)
     first = finish(chain, {4: HARMFUL})
-    assert (get_decision(chain, 4).score, chain.trust(4)) == (-1_000_000, -2 * PPM)
+    assert (get_decision(chain, 4).score, chain.trust(4)) == (-1_000_000, AFTER_HARM)
     second = play(chain, {4: HARMFUL})
 
     without_it = (WEIGHT_ONE // 4,) * 4 + (0,)
@@ -291,7 +300,7 @@ def test_a_harmful_trainer_loses_its_weight_in_the_same_round():
 
 
 @pytest.mark.parametrize(
-    ("score", "trust", "weights"), [(-0.069, 0.45083, [1 / 5]), (-0.071, 0.4325, [1 / 5, 0.4325 / 4.4325])]
+    ("score", "trust", "weights"), [(-0.070, 5 / 11, [1 / 5]), (-0.072, 4.8 / 11, [1 / 5, 4.8 / 48.8])]
 )
 def test_a_second_pass_follows_only_if_a_weight_halves(score, trust, weights):
     """JOINT-2: beside four trainers with full trust, a weight halves at the trust 4/9."""
@@ -305,7 +314,7 @@ def test_a_second_pass_follows_only_if_a_weight_halves(score, trust, weights):
 def test_no_trust_rises_within_a_round():
     """JOINT-2: although the round is weighed again, and leaves both trainers with more than full trust."""
     chain = start(7)
-    finish(chain, {0: HARMFUL, 1: -0.0636364})
+    finish(chain, {0: HARMFUL, 1: -0.065})
     block = play(chain, {0: 1.0, 2: HARMFUL})
     shares = [weight / WEIGHT_ONE for weight in block.body.passes[1].weights]
     assert shares == pytest.approx([0, 1 / 9, 0, *[2 / 9] * 4], abs=1e-5)
@@ -349,22 +358,22 @@ def test_a_round_that_is_weighed_again_has_at_most_four_passes():
     assert [item.backstop.name for item in block.body.passes] == ["NONE", "NONE", "PLAIN_STEP", "SHORT_STEP"]
     assert [item.weights[0] for item in block.body.passes] == [WEIGHT_ONE // 5, 0, 0, 0]
     assert list_reasons(block) == ["LOW_TRUST"] + ["BACKSTOP"] * 4
-    assert (chain.state.core.backoff, chain.trust(0), chain.trust(1)) == (3, -2 * PPM, 2 * PPM)
+    assert (chain.state.core.backoff, chain.trust(0), chain.trust(1)) == (3, AFTER_HARM, AFTER_HELP)
 
 
 def test_too_few_updates_are_left_after_weighing_again():
     """JOINT-2, ROUND-19: the evidence counts all the same."""
     chain = start(min_updates=5)
     assert list_reasons(finish(chain, {0: HARMFUL})) == ["LOW_TRUST"] + ["TOO_FEW"] * 4
-    assert (chain.trust(0), chain.trust(1)) == (-2 * PPM, 2 * PPM)
+    assert (chain.trust(0), chain.trust(1)) == (AFTER_HARM, AFTER_HELP)
 
 
 def test_trust_too_small_for_a_weight_still_follows_the_evidence():
     """JOINT-2, TRUST-12: the weight rounds to 0, and the update stays accepted."""
     chain = start(20)
-    finish(chain, {0: -0.118181})
+    finish(chain, {0: -0.119999})
     assert (get_decision(chain, 0).reason, get_decision(chain, 0).weight) == (Reason.ACCEPTED, 0)
-    assert chain.trust(0) == 7
+    assert chain.trust(0) == 9
     play(chain)
     assert chain.trust(0) > INITIAL_TRUST
 
@@ -376,32 +385,32 @@ def test_only_the_first_pass_gives_evidence():
     chain.assess({0: 1.0, 1: HARMFUL}, model=REFUSED)
     block = finish(chain, {0: 1.0, 1: HARMFUL})
     assert [item.weights[:2] for item in block.body.passes[1:]] == [(0, WEIGHT_ONE // 4)] * 2
-    assert (chain.trust(0), chain.trust(1)) == (-2 * PPM, 2 * PPM)
+    assert (chain.trust(0), chain.trust(1)) == (AFTER_HARM, AFTER_HELP)
 
 
-@pytest.mark.parametrize(
-    ("parent", "noise_level"), [(1.0, 9_090_909), (0.5, 16_666_666), (0.0, 10**8), (9.0, 9_090_909)]
-)
-def test_the_noise_level_grows_with_the_progress(parent, noise_level):
-    """JOINT-6: the usual effect is 10^8. One validator's claims change nothing."""
+@pytest.mark.parametrize(("parent", "elevenths"), [(1.0, 1), (0.5, 6), (0.0, 11), (9.0, 1)])
+def test_the_progress_raises_the_tolerance_but_not_the_noise_level(parent, elevenths):
+    """JOINT-6, JOINT-7: the usual effect is 10^8. Neither one validator's claims nor filled losses change anything."""
     chain = start()
     chain.assess(dict.fromkeys(range(5), 1.0), by=[3], parent=0.0, model=0.0)
-    chain.assess(parent=parent, model=parent)
-    assert chain.state.core.noise_level == noise_level
+    chain.assess({0: 0.0}, parent=parent, model=parent, filled_losses=(0.25, 0.25))
+    chain.commit()
+    assert chain.state.core.noise_level == 10**7
+    assert chain.trust(0) == INITIAL_TRUST + elevenths * PPM // 11
 
 
 def test_the_noise_level_only_rises():
     """JOINT-6."""
     chain = Chain(params=build_joint_params())
     levels = []
-    for score in (0.11, 0.011, 0.22):
+    for score in (0.1, 0.01, 0.2):
         play(chain, dict.fromkeys(range(3), score))
         levels.append(chain.state.core.noise_level)
     assert levels == [10**7, 10**7, 2 * 10**7]
 
 
 def test_a_round_of_only_attackers_raises_the_noise_level_no_further_than_the_noise_norm():
-    """JOINT-6, AGG-W10: their shortened updates have 4 times the usual length, which would give 3.6 * 10^8."""
+    """JOINT-6, AGG-W10: their shortened updates have 4 times the usual length, which would give 4 * 10^8."""
     chain = Chain(trainers=9, params=build_joint_params("bap", majority_ratio_ppm=300_000))
     for first in (0, 3, 6):
         chain.fix_updates(*map(chain.update, range(first, first + 3)))
@@ -443,9 +452,9 @@ def test_the_first_trainer_to_arrive_sets_neither_noise_norm_nor_noise_level():
     assert chain.state.core.noise_norm == 100
 
 
-@pytest.mark.parametrize(("score", "trust", "accepted"), [(-0.005, 1.075, 5), (-0.04, 0.32, 5), (-0.06, -3, 4)])
+@pytest.mark.parametrize(("score", "trust", "accepted"), [(-0.005, 12 / 11, 5), (-0.04, 1 / 3, 5), (-0.06, -3, 4)])
 def test_lasting_harm_costs_weight_by_its_size(score, trust, accepted):
-    """JOINT-7, TRUST-20: trust between 0 and 1 settles at (6 + 11 x) / 5."""
+    """JOINT-7, TRUST-20: trust between 0 and 1 settles at (11 + 20 x) / 9."""
     chain = Chain(trainers=5, validators=1, params=build_joint_params())
     for _ in range(14):
         last = play(chain, {0: score})
@@ -459,7 +468,7 @@ def test_a_heavy_and_long_update_without_harm_costs_no_trust():
     others = [chain.update(at, num_examples=100, norm=1_000) for at in range(1, 5)]
     chain.fix_updates(chain.update(0, num_examples=400, norm=2_000), *others)
     finish(chain, {0: 0.0})
-    assert chain.trust(0) == 13 * PPM // 12
+    assert chain.trust(0) == INITIAL_TRUST + TOLERANCE
 
 
 def test_a_score_that_changes_its_sign_costs_no_weight():
@@ -471,13 +480,13 @@ def test_a_score_that_changes_its_sign_costs_no_weight():
 
 
 def test_short_useful_updates_do_not_pay_for_long_harmful_ones():
-    """JOINT-6: an effect is the score times the length. The trust goes from 2 over 1.58, 0.46 and 0.77."""
+    """JOINT-6: an effect is the score times the length. The trust goes from 2 over 1.59, 0.48 and 0.78."""
     chain = start()
     finish(chain)
     for norm, score in ((1, 1.0), (10**6, -0.1)) * 2:
         chain.fix_updates(*(chain.update(at, norm=norm if at == 0 else 10**6) for at in range(5)))
         finish(chain, {0: score})
-    assert chain.trust(0) == pytest.approx(30_960, abs=50)
+    assert chain.trust(0) == pytest.approx(53_020, abs=50)
 
 
 def test_a_crowd_of_newcomers_defines_nothing_and_can_be_rejected_as_a_whole():
@@ -504,19 +513,29 @@ def test_trouble_that_all_share_costs_no_trainer_its_trust():
     """JOINT-6: as with a learning rate that is too high."""
     chain = start()
     assert len(finish(chain, dict.fromkeys(range(5), -0.25)).accepted) == 5
-    assert set(map(chain.trust, range(5))) == {2 * PPM}
+    assert set(map(chain.trust, range(5))) == {INITIAL_TRUST + TOLERANCE}
 
 
 @pytest.mark.parametrize(
     ("validators", "approving", "trust"),
-    [(2, 1, 0), (3, 1, -2), (3, 2, 2), (4, 1, -2), (4, 2, 0), (4, 3, 2), (6, 2, -2), (6, 3, 0), (7, 5, 2)],
+    [
+        (2, 1, 436_363),
+        (3, 1, AFTER_HARM),
+        (3, 2, AFTER_HELP),
+        (4, 1, AFTER_HARM),
+        (4, 2, 436_363),
+        (4, 3, AFTER_HELP),
+        (6, 2, AFTER_HARM),
+        (6, 3, 436_363),
+        (7, 5, AFTER_HELP),
+    ],
 )
 def test_evidence_is_the_mean_gain_without_the_highest_and_the_lowest_third(validators, approving, trust):
-    """JOINT-7: the gains are 1 and -3."""
+    """JOINT-7: the gains are 10/11 and -3. An even split gives their mean -23/22, and the disagreement 43/22 / 5."""
     chain = start(validators=validators)
     chain.assess(by=range(approving))
     finish(chain, {0: HARMFUL})
-    assert chain.trust(0) == trust * PPM
+    assert chain.trust(0) == trust
 
 
 def test_one_validator_protects_no_update():
@@ -525,7 +544,7 @@ def test_one_validator_protects_no_update():
     chain.assess({0: 1.0}, by=[3], parent=0.0, model=0.0)
     chain.assess({0: HARMFUL}, parent=0.25, model=0.25)
     assert list_reasons(finish(chain))[0] == "LOW_TRUST"
-    assert chain.trust(0) == -2 * PPM
+    assert chain.trust(0) == INITIAL_TRUST - 3 * PPM + 85 * PPM // 110
 
 
 APPROVALS = [(2, 0, False), (2, 1, True), (3, 1, False), (3, 2, True), (4, 2, True), (6, 2, False), (6, 3, True)]
@@ -616,6 +635,27 @@ def test_the_backstop_tries_ever_shorter_steps(optimizer, refused, backstop, cli
     else:
         assert [item.clip for item in block.accepted] == [clip] * 5
     assert chain.trust(0) >= INITIAL_TRUST
+
+
+@pytest.mark.parametrize(
+    ("model", "filled_losses", "backstop"),
+    [(0.1, (2.0, 2.1), Backstop.SHORT_STEP), (REFUSED, (2.0, 1.9), Backstop.NONE)],
+)
+def test_the_backstop_judges_by_filled_losses(model, filled_losses, backstop):
+    """JOINT-8: a liar and a validator with few classes do not approve a step together. The block keeps both kinds."""
+    chain = start()
+    chain.assess(by=[3], model=0.0)
+    chain.assess(model=model, filled_losses=filled_losses)
+    if chain.state.scoring is not None:
+        chain.assess(filled_losses=(2.0, 1.9))
+    block = chain.commit()
+
+    key = chain.validators[0].public_key
+    measurement = block.body.passes[0].measurements[key]
+    assert block.header.backstop is backstop
+    assert (measurement.parent, measurement.model) == (encode_loss(1.0), encode_loss(model))
+    assert measurement.filled_losses == tuple(map(encode_loss, filled_losses))
+    assert chain.state.core.recent_losses[key] == (encode_loss(2.0),)
 
 
 def test_the_shortest_step_is_not_assessed_twice():
