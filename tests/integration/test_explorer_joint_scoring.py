@@ -16,6 +16,7 @@ from flobc.explorer import contributions_and_notices
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
 from flobc.protocol.consensus.state_machine import fold_log
+from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
 from flobc.protocol.trust_policies import compute_trust_shares
 from tests.support.browser import list_serious_findings, open_browser, open_page
 from tests.support.waiting import wait_until
@@ -33,6 +34,7 @@ def result(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
         rounds=ROUNDS,
         workers=1,
         partition="dirichlet:0.5",
+        common_examples="from-data",
         attack=["free_rider@0.125", "sign_flip:factor=3@0.125", "nan@0.125"],
     )
 
@@ -103,6 +105,17 @@ def test_a_notice_is_on_the_overview_and_on_its_trainer_s_page(result: RunResult
     assert opening in httpx.get(f"{address}/health").text.partition(f'id="{row["cause"]}"')[2]
     assert opening in httpx.get(f"{address}/trainers/{row['keys'][0]}").text
     assert opening not in httpx.get(f"{address}/trainers/{honest}").text
+
+
+def test_a_block_s_page_shows_the_losses_that_the_backstop_judged(result: RunResult, address: str) -> None:
+    """JOINT-8: after the validator's own."""
+    rows = re.findall(r"<tr data-losses>.*", httpx.get(f"{address}/blocks/1").text)
+    shown = [float(loss) for loss in re.findall(r'<td class="n">(.*?)</td>', rows[0])]
+
+    measurement = next(iter(result.blocks[0].body.passes[0].measurements.values()))
+    signed = (measurement.parent, measurement.model, *measurement.filled_losses)
+    assert len(shown) == 4
+    assert shown == pytest.approx([read_loss(bits) / 2**LOSS_UNIT_BITS for bits in signed], rel=1e-3)
 
 
 @pytest.mark.slow

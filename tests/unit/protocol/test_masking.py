@@ -25,7 +25,7 @@ from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
 from flobc.protocol.consensus.unmasking import find_unmasking_defect
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import ModelSpec, TensorSpec
-from flobc.protocol.joint_scoring import RECENT_ROUNDS
+from flobc.protocol.joint_scoring import RECENT_ROUNDS, encode_loss
 from flobc.protocol.masking import SEGMENTS_PER_KIND, Seeds, decode_peak, encode_peak, list_segment_ends
 from flobc.protocol.messages import (
     Ballot,
@@ -515,6 +515,15 @@ def test_one_validators_gain_costs_the_others_an_eighth_of_their_progress_in_all
     backstops = [run_round(chain, [(8.0, 1.0), *[(loss, loss + 0.375)] * 3]) for loss in (1.0, 1.375, 1.75)]
     assert backstops == [Backstop.NONE, Backstop.NONE, Backstop.NO_STEP]
     assert chain.state.core.backoff == 1, "the next round begins with a step of full length"
+
+
+def test_the_lowest_loss_is_a_filled_one_if_the_step_is_judged_by_those(chain):
+    """MASK-14, JOINT-8."""
+    fix_list(chain)
+    chain.open_sum()
+    chain.assess(parent=0.1, model=0.1, filled_losses=(2.0, 1.9))
+    chain.commit()
+    assert set(chain.state.core.lowest_losses.values()) == {encode_loss(2.0)}
 
 
 def test_one_validators_gain_does_not_count_if_it_is_below_the_others_losses(chain):

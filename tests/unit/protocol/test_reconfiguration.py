@@ -489,7 +489,7 @@ def test_the_operator_learns_what_a_plan_waits_for() -> None:
     assert "waits for the blocks" in describe_progress(chain.state, plan)
 
 
-@pytest.mark.parametrize(("training", "noise"), [("", (100, 9_090_909)), ('{"learning_rate": 0.001}', (0, 0))])
+@pytest.mark.parametrize(("training", "noise"), [("", (100, 10**7)), ('{"learning_rate": 0.001}', (0, 0))])
 def test_only_a_plan_that_changes_the_training_forgets_the_noise(training: str, noise: tuple[int, int]) -> None:
     """AGG-W10, JOINT-6"""
     chain = ChangingChain(params=build_joint_params())

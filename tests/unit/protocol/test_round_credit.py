@@ -68,7 +68,7 @@ def test_without_joint_scoring_trust_and_weight_return_after_a_fault(scoring):
     assert [item.weight for item in chain.play_round(score=0).accepted] == [WEIGHT_ONE // 3] * 3
 
 
-def test_scored_alone_a_rejection_takes_three_accepted_updates_to_make_up():
+def test_scored_alone_one_accepted_update_makes_up_for_a_rejection():
     """TRUST-20."""
     chain = Chain(params=build_params("bsp"))
     chain.votes(chain.update(0), *[-900_000] * 3)
@@ -77,4 +77,4 @@ def test_scored_alone_a_rejection_takes_three_accepted_updates_to_make_up():
     for _ in range(3):
         chain.play_round()
         trust.append(chain.trust(0))
-    assert trust == [-2_000_000, -1_000_000, 0, 1_500_000]
+    assert trust == [0, 1_500_000, 2_250_000, 2_625_000]
