@@ -71,11 +71,13 @@ def apply_penalties(context: Context) -> dict[bytes, float]:
     for trainer, update in _select_counted(context.updates).items():
         trust = context.trainers[trainer].trust_ppm
         if update.fault:
-            new_trust[trainer] = min(trust, 0) / PPM
-            continue
-
-        distance = INITIAL_TRUST - trust if trust >= 0 else 0
-        new_trust[trainer] = (trust + distance * RETURN_RATE_PPM // PPM + update.evidence_ppm) / PPM
+            trust = min(trust, 0)
+        elif trust < 0:
+            # A long update earns no more than a usual one, or attackers that take turns would each return at once.
+            trust += min(update.evidence_ppm, PPM)
+        else:
+            trust += (INITIAL_TRUST - trust) * RETURN_RATE_PPM // PPM + update.evidence_ppm
+        new_trust[trainer] = trust / PPM
     return new_trust
 
 
