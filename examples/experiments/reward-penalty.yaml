@@ -3,7 +3,7 @@ title: Reward and penalty
 question: >
   Three of ten trainers send noise, ride free, or attack. Three others are honest, but store their images
   rotated, and only one of the four validators has such images. Which trust policy gives the best model, also for them?
-seeds: 5
+seeds: 3
 first_seed: 101  # the study was designed with lower ones
 notes:
   - >
@@ -17,7 +17,7 @@ notes:
   - Where each trainer has two classes, each validator has three.
   - >
     In the paper's part, trainer i of six adds normal noise of deviation 0.0545 * i, and every update is accepted. The model is
-    linear, as in the prototype's own experiment.
+    linear, as in the prototype's own experiment. The data is Fashion-MNIST, which has the shape of the paper's MNIST.
 parts:
   - name: policies
     title: Each policy against each kind of trainer
@@ -67,7 +67,7 @@ parts:
     title: The paper's settings
     baseline: {policy: none}
     simulation:
-      run: {task: "mnist:softmax", preset: prototype, sync: bsp, trainers: 6, validators: 3, rounds: 30}
+      run: {task: "fashion-mnist:softmax", preset: prototype, sync: bsp, trainers: 6, validators: 3, rounds: 30}
       training: {steps: 10}
       data: {partition: shared}
       attacks: {trainers: ["noise_ramp:step=0.0545"]}
