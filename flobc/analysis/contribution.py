@@ -177,8 +177,8 @@ def _estimate_values(body: Body) -> dict[bytes, Floats]:
 
 def _compute_harm(scores: Sequence[int]) -> Floats:
     """Return how far each score is below what noise and non-IID data explain, or 0. Harm needs no novelty."""
-    median = np.median(scores)
-    deviation = np.median(np.abs(np.subtract(scores, median)))
+    median = float(np.median(scores))
+    deviation = float(np.median(np.abs(np.subtract(scores, median))))
     lowest_usual = min(median, 0) - HARM_DEVIATIONS * deviation
     return np.maximum(lowest_usual - np.array(scores, np.float64), 0.0)
 
@@ -199,8 +199,9 @@ def _compute_lengths(body: Body, is_distrusted: npt.NDArray[np.bool_]) -> Floats
         return np.zeros(len(decisions))
     usual_norm = statistics.median_low(norms[is_used])
 
-    lengths = np.minimum(shares * norms, weights * usual_norm)
-    return np.where(is_distrusted, weights[is_used].mean() * np.minimum(norms, usual_norm), lengths)
+    lengths: Floats = np.minimum(shares * norms, weights * usual_norm)
+    lengths[is_distrusted] = weights[is_used].mean() * np.minimum(norms[is_distrusted], usual_norm)
+    return lengths
 
 
 def _fill_absent(validators: Sequence[bytes], rows: Mapping[bytes, Floats]) -> Floats:

@@ -137,7 +137,8 @@ def read_update_shares(params: WeightParams, block: Block) -> dict[bytes, Update
     for key, index in indices.items():
         decision = body.decisions[index]
         relative_factors = {cause: factor / highest[cause] for cause, factor in factors[key].items()}
-        cause = _REJECTIONS.get(decision.reason) or min(relative_factors, key=relative_factors.__getitem__)
+        lowest_factor = min(relative_factors, key=relative_factors.__getitem__)
+        cause = _REJECTIONS.get(decision.reason, lowest_factor)
         update_shares[key] = UpdateShare(
             due=sizes[key] / total_size,
             real=shares[index] / total_share,

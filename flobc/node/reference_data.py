@@ -180,5 +180,5 @@ def _measure_losses(task: Task, model: Vector, examples: Examples) -> npt.NDArra
 
 def _compare_ranks(tested: npt.NDArray[np.float64], own: npt.NDArray[np.float64]) -> float:
     """Return by how many standard deviations ``tested`` ranks above ``own`` (the U test of Mann and Whitney, 1947)."""
-    surplus = (np.sum(tested[:, None] > own) - np.sum(tested[:, None] < own)) / 2
+    surplus = (np.count_nonzero(tested[:, None] > own) - np.count_nonzero(tested[:, None] < own)) / 2
     return float(surplus / math.sqrt(len(tested) * len(own) * (len(tested) + len(own) + 1) / 12))

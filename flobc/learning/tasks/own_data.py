@@ -304,7 +304,7 @@ class DataTask(TorchTask):
         if pretrained is None or not has_text(encoding):
             return examples
         with self._lock:
-            return Examples(pretrained.encode_texts(examples.features), examples.labels)
+            return Examples(pretrained.encode_texts(np.asarray(examples.features)), examples.labels)
 
     def _describe_start(self) -> Iterator[str]:
         options = self._options

@@ -314,7 +314,7 @@ def test_a_second_pass_follows_only_if_a_weight_halves(score, trust, weights):
 def test_no_trust_rises_within_a_round():
     """JOINT-2: although the round is weighed again, and leaves both trainers with more than full trust."""
     chain = start(7)
-    finish(chain, {0: HARMFUL, 1: -0.065})
+    finish(chain, {0: -0.119999, 1: -0.065})
     block = play(chain, {0: 1.0, 2: HARMFUL})
     shares = [weight / WEIGHT_ONE for weight in block.body.passes[1].weights]
     assert shares == pytest.approx([0, 1 / 9, 0, *[2 / 9] * 4], abs=1e-5)
@@ -598,8 +598,8 @@ def test_a_distrusted_trainer_is_scored_without_weight_and_can_return():
     play(chain, {0: 0.0})
     assert chain.trust(0) == -3 * PPM, "an idle update brings no trust back"
     assert len(play(chain, {0: 1.0}).accepted) == 4
-    assert chain.trust(0) == 0
-    assert [len(play(chain).accepted) for _ in range(2)] == [4, 5]
+    assert chain.trust(0) == -2 * PPM, "the best update brings back no more than a usual one"
+    assert [len(play(chain).accepted) for _ in range(4)] == [4, 4, 4, 5]
 
 
 def test_a_chain_whose_trainers_are_all_distrusted_continues():
