@@ -112,8 +112,8 @@ def test_when_all_trainers_attack_the_chain_continues_with_its_model(
     lowest_trust = min(entry.trust for entry in state.core.trust.entries.values())
     if reason is Reason.BACKSTOP:  # joint scoring blames no trainer for what most of them do (JOINT-6)
         assert lowest_trust > 0
-    else:  # TRUST-20, TRUST-21
-        assert lowest_trust == (0 if reason is Reason.FAULT else -state.params.trust.cap)
+    else:  # TRUST-20, TRUST-21: two rejections take the trust from 1 over 0 to -0.5
+        assert lowest_trust == (0 if reason is Reason.FAULT else -500_000)
 
 
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
