@@ -78,7 +78,7 @@ def run(
         >>> [row["height"] for row in result.history]
         [1, 2, 3]
         >>> [round(row["weight"], 2) for row in result.updates if row["attack"]]
-        [0.13, 0.08, 0.04]
+        [0.0, 0.0, 0.0]
         >>> result.verify().complete
         True
         >>> slow = {"speeds": {"training": "2s", "stragglers": [{"trainers": [0, 1], "factor": 20}]}}

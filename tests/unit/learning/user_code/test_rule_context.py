@@ -143,10 +143,10 @@ def test_each_validator_scores_with_its_own_data_and_the_median_counts():
 
 
 def test_a_negative_score_costs_trust_under_the_default_policy():
-    """JOINT-11, JOINT-2."""
+    """JOINT-11, TRUST-20: the first round leaves the trust 1 - 3."""
     result = run(scoring=lambda _: [-3, 1, 1, 1])
     first = result.trainer_keys.index(min(result.trainer_keys))
-    assert [(row["height"], row["trainer"]) for row in result.updates if not row["weight"]] == [(3, first)]
+    assert [(row["height"], row["trainer"]) for row in result.updates if not row["weight"]] == [(2, first), (3, first)]
 
 
 @pytest.mark.parametrize(

@@ -53,7 +53,7 @@ def test_an_invitation_lets_in_as_many_as_it_is_for(tmp_path) -> None:
     "attack", ["sign_flip", *(pytest.param(name, marks=pytest.mark.slow) for name in ("zero", "alie"))]
 )
 def test_all_probation_together_weighs_a_fifth(tmp_path, attack) -> None:
-    # TRUST-18, TRUST-19
+    # TRUST-19
     result, blocks = flood(tmp_path, attack=attack)
     used: Counter[int] = Counter()
     seen = 0
