@@ -43,6 +43,10 @@ NOISE_SHARE_PPM = 100_000
 
 After convergence, honest updates do lasting harm of up to a tenth of the first rounds' effects (ADR 103).
 """
+FITTED_HARM = 2
+"""The harm, in usual effects, that is tolerated if the model fits perfectly. Honest small shards do up to 1.5."""
+PROGRESS_POWER = 4
+"""That tolerance grows with this power of the progress. With the power 1, attackers stalled a model halfway."""
 RECENT_ROUNDS = 4
 """The limit for the loss follows the mean over this many rounds. It allows a step back of one and a half rounds."""
 MAX_PASSES = 4
@@ -199,11 +203,13 @@ def compute_evidence(
         believed_gains = sorted(gains)[doubted : len(gains) - doubted]
         mean_gains.append(sum(believed_gains) // len(believed_gains))
 
-    # Harm is no evidence if it is below the noise level, or if validators disagree by as much. And the better a model
-    # fits, the more honest updates cancel each other.
+    # Harm is no evidence if it is below the noise level. And once a model fits, honest updates cancel each other.
     usual_effect = compute_usual_effect(effects)
-    tolerance = (noise * PPM + usual_effect * progress) // max(1, noise + usual_effect)
-    tolerance += _measure_disagreement(gains_by_validator, mean_gains, is_established)
+    cancelling_ppm = FITTED_HARM * progress**PROGRESS_POWER // PPM ** (PROGRESS_POWER - 1)
+    tolerance = (noise * PPM + usual_effect * cancelling_ppm) // max(1, noise + usual_effect)
+
+    # Neither is harm on which validators disagree. With their whole disagreement, attackers stalled alike validators.
+    tolerance += _measure_disagreement(gains_by_validator, mean_gains, is_established) // 2
 
     # The tolerance shrinks with the trust, or an attacker would keep the weight at which its harm just passes.
     return [

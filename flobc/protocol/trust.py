@@ -53,9 +53,9 @@ class TrustParams:
         is_rare=True,
         read_if=(unless("trust", *POLICIES),),
     )
-    # With 2, chance took weight from honest trainers of one or two small validators (ADR 103).
+    # With 3, attackers refilled their reserve in one honest round of three, and stalled the chain (ADR 103).
     cap: int = declare(
-        3 * PPM,
+        2 * PPM,
         "highest trust; under penalty, trust above 100% is a reserve, and the lowest trust is minus this value",
         name="trust_cap",
         minimum=INITIAL_TRUST,
