@@ -123,8 +123,8 @@ ADAM_LEARNING_RATE = 0.002
 WITH_LOCAL_ADAM: Mapping[tuple[str, str | bool], Mapping[str, Any]] = {
     # More momentum ends above FedAvg's loss.
     ("server_optimizer", "nesterov"): {"server_learning_rate": 0.769231, "server_momentum": 0.3},
-    # The first rounds of a fine-tuning can lead over a loss that is 7 % higher. Short steps do not get past it.
-    ("scoring", "joint"): {"max_regression": "10%"},
-    ("secure_aggregation", True): {"max_regression": "10%"},
 }
 """The defaults of these rules if trainers use Adam or AdamW (ADR 44)."""
+
+MASKED_WITH_SGD: Mapping[str, Any] = {"max_regression": "1%"}
+"""Without scores, only the backstop keeps garbage out. So it is as strict as honest training with SGD allows."""

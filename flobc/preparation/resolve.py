@@ -54,7 +54,7 @@ from flobc.learning.tasks import get_task
 from flobc.learning.user_code.plugins import pin_rule
 from flobc.learning.user_code.task_code import validate_same_code, warn_of_other_versions
 from flobc.preparation import privacy_defaults
-from flobc.preparation.presets import ADAM_LEARNING_RATE, ADAPTABLE, IMPLIED, PRESETS, WITH_LOCAL_ADAM
+from flobc.preparation.presets import ADAM_LEARNING_RATE, ADAPTABLE, IMPLIED, MASKED_WITH_SGD, PRESETS, WITH_LOCAL_ADAM
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import ModelSpec
@@ -305,7 +305,7 @@ def _resolve_new(user_values: dict[str, Any], task: Task | None, purpose: Purpos
     if not _has_end(purpose, user_values):
         suggested_privacy = {name: value for name, value in suggestions.items() if name.startswith("dp_")}
         _require_no_end(suggested_privacy | user_values)
-    for derived_values, source in _derive(values.by_name, user_values, purpose):
+    for derived_values, source in _derive(values.by_name, user_values, suggestions, purpose):
         values.apply(
             {name: value for name, value in derived_values.items() if name not in user_values}, f"follows from {source}"
         )
@@ -393,7 +393,7 @@ def _require_no_end(user_values: Given) -> None:
         raise ParameterError("schedule", f"--schedule {user_values['schedule']} needs --schedule-rounds or --rounds.")
 
 
-def _derive(values: Given, user_values: Given, purpose: Purpose) -> Iterator[tuple[Given, str]]:
+def _derive(values: Given, user_values: Given, suggestions: Given, purpose: Purpose) -> Iterator[tuple[Given, str]]:
     """Yield the values that follow from others, each time with what they follow from.
 
     The caller applies each result to ``values`` before it takes the next, so later steps see the earlier ones.
@@ -416,6 +416,9 @@ def _derive(values: Given, user_values: Given, purpose: Purpose) -> Iterator[tup
             is_default = all(values[name] == PARAMETERS[name].default and name not in user_values for name in defaults)
             if values[parameter] == rule and is_default:
                 yield read_values(defaults), f"--optimizer {values['optimizer']}"
+    elif values["secure_aggregation"] and "max_regression" not in suggestions:
+        if values["max_regression"] == PARAMETERS["max_regression"].default:
+            yield read_values(MASKED_WITH_SGD), "--secure-aggregation"
 
     if _is_private(values):
         yield privacy_defaults.derive_noise(values), "--dp-epsilon"

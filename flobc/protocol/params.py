@@ -78,11 +78,12 @@ class ScoringParams:
         choices=SCORINGS,
         takes_plugin=True,
     )
-    # Above 0, because the loss of a model that has converged varies a little from round to round.
+    # The first rounds of a fine-tuning can lead over a loss that is 7 % higher, and short steps do not get past it.
+    # With 1 %, attackers that kept one class from being learnt stalled the whole model (ADR 103).
     max_regression_ppm: U32 = declare(
-        10_000,
+        100_000,
         "how far a model's loss may lie above that of the last rounds, before the block takes a shorter step or none; "
-        "10% by default if trainers use adam or adamw; without code, 2% for a table and otherwise 10%; "
+        "1% by default with secure aggregation and sgd; without code, 2% for a table; "
         "0%: no limit, and the server optimiser never starts again",
         maximum=_MAX_U32,
         read_if=(Condition("scoring", ("joint",), otherwise=when("secure_aggregation", "true")),),
