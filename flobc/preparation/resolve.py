@@ -411,14 +411,16 @@ def _derive(values: Given, user_values: Given, suggestions: Given, purpose: Purp
 
     if values["schedule"] != "constant" and ("schedule" in user_values or not values["schedule_rounds"]):
         yield {"schedule_rounds": values["rounds"]}, "--rounds"
+
+    has_default_margin = values["max_regression"] == PARAMETERS["max_regression"].default
+    has_chosen_margin = "max_regression" in suggestions or not has_default_margin
     if values["optimizer"] != "sgd" and not _is_private(values):
         for (parameter, rule), defaults in WITH_LOCAL_ADAM.items():
             is_default = all(values[name] == PARAMETERS[name].default and name not in user_values for name in defaults)
             if values[parameter] == rule and is_default:
                 yield read_values(defaults), f"--optimizer {values['optimizer']}"
-    elif values["secure_aggregation"] and "max_regression" not in suggestions:
-        if values["max_regression"] == PARAMETERS["max_regression"].default:
-            yield read_values(MASKED_WITH_SGD), "--secure-aggregation"
+    elif values["secure_aggregation"] and not has_chosen_margin:
+        yield read_values(MASKED_WITH_SGD), "--secure-aggregation"
 
     if _is_private(values):
         yield privacy_defaults.derive_noise(values), "--dp-epsilon"
