@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from flobc.protocol.blocks import FACTOR_ONE, Body, Decision, Reason
 from flobc.protocol.consensus.state import ChainState, get_active_trainers
+from flobc.protocol.consensus.trainer_sampling import is_available
 from flobc.protocol.encoding import replace_fields
 from flobc.protocol.joint_scoring import NOISE_SHARE_PPM
 from flobc.protocol.parameter_fields import PPM, compute_lower_median
@@ -62,12 +63,9 @@ def weigh(state: ChainState, body: Body) -> Body:
     return set_decisions(body, decisions)
 
 
-def _list_norms(state: ChainState, body: Body) -> dict[bytes, int | None]:
-    """Return the norm of each scored update by trainer, and the last norm, if any, of the other active trainers.
-
-    Trainers that miss this round count too. Otherwise a few that skip training could be half of each round.
-    """
-    last_norms = {key: state.core.trainers[key].last_norm for key in get_active_trainers(state)}
+def _list_norms(state: ChainState, body: Body, trainers: Iterable[bytes]) -> dict[bytes, int | None]:
+    """Return the norm of each scored update by trainer, and the last norm, if any, of the other ``trainers``."""
+    last_norms = {key: state.core.trainers[key].last_norm for key in trainers}
     pairs = zip(body.decisions, body.headers, strict=True)
     return last_norms | {decision.trainer: header.norm for decision, header in pairs if decision.is_scored}
 
@@ -79,8 +77,11 @@ def _compute_median_norm(state: ChainState, norms: Mapping[bytes, int]) -> int:
 
 def find_noise_norm(state: ChainState, body: Body) -> int:
     """Return a share of the largest median norm of any round up to this one, in 2^-24 (AGG-W10)."""
-    # This value lasts, so the first trainer to arrive must not choose it. A trainer without a norm counts with 0.
-    norms = {key: norm or 0 for key, norm in _list_norms(state, body).items()}
+    # This value lasts, so neither the first trainers to arrive nor one round's sample may choose it. All trainers count
+    # that have ever sent an update, and with 0 those that are still expected to.
+    entries = state.core.trainers.items()
+    trainers = [key for key, entry in entries if entry.last_norm is not None or is_available(state.params, entry)]
+    norms = {key: norm or 0 for key, norm in _list_norms(state, body, trainers).items()}
     return max(state.core.noise_norm, _compute_median_norm(state, norms) * NOISE_SHARE_PPM // PPM)
 
 
@@ -95,8 +96,11 @@ def clip(state: ChainState, body: Body) -> Body:
     factor_ppm = state.params.aggregation.norm_factor_ppm
     size_factors_ppm = compute_length_factors(state.params.weights)
 
+    # Trainers that miss this round count too. Otherwise a few that skip training could be half of each round.
+    norms = _list_norms(state, body, get_active_trainers(state))
+    known_norms = {key: norm for key, norm in norms.items() if norm is not None}
+
     # Updates vanish once the model fits their trainers' data. Without a floor, one that still learns would vanish too.
-    known_norms = {key: norm for key, norm in _list_norms(state, body).items() if norm is not None}
     usual_norm = max(_compute_median_norm(state, known_norms), state.core.noise_norm)
 
     decisions = list(body.decisions)

@@ -10,6 +10,7 @@ from flobc.protocol.blocks import Closing
 from flobc.protocol.consensus.state import get_active_trainers
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.consensus.trainer_sampling import draw_sample
+from flobc.protocol.consensus.update_weights import find_noise_norm
 from flobc.protocol.roles.trainer import TrainerRole, get_duties
 from flobc.protocol.trust import WEIGHT_ONE
 from tests.support.dialogue import Chain, build_joint_params, build_params, digest, identity
@@ -106,3 +107,11 @@ def test_a_late_update_needs_the_sample_of_its_own_base() -> None:
     update = chain.update(late, base=0)
     chain.vote(0, update)
     assert update.update_id in chain.state.core.pending
+
+
+def test_one_sample_does_not_choose_the_noise_norm() -> None:
+    """AGG-W10: attackers may fill a sample by chance, and would then lift the bound on lengths for good."""
+    chain = build_chain()
+    chain.fix_updates(*(chain.update(at, norm=10**9) for at in list_drawn(chain)))
+    assert chain.state.scoring is not None
+    assert find_noise_norm(chain.state, chain.state.scoring.updates) == 0
