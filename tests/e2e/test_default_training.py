@@ -104,7 +104,7 @@ def test_rounds_rate_and_end_of_the_schedule(asked, wanted):
         ({"preset": "exact"}, (0, 0)),
         ({"preset": "flower"}, (0, 0)),
         ({"preset": "flower", "optimizer": "adam"}, (0, 0)),
-        ({"task": f"{TASK}&schema=s.json", "dp_epsilon": 3}, (200, 1)),
+        ({"task": f"{TASK}&schema=s.json", "dp_epsilon": 3}, (200, 10)),
     ],
 )
 def test_other_rules_keep_their_own_limits_on_length_and_loss(asked, percents):

@@ -159,7 +159,7 @@ def test_lasting_evidence_leaves_one_plus_twice_its_size(evidence):
     entry = TrustEntry(INITIAL_TRUST, 0, 0)
     for _ in range(25):
         entry = move(entry, evidence)
-    assert abs(entry.trust - (INITIAL_TRUST + 2 * evidence)) <= 2
+    assert abs(entry.trust - min(INITIAL_TRUST + 2 * evidence, 2 * PPM)) <= 2
 
 
 def test_a_reserve_of_trust_gives_no_more_weight():

@@ -471,14 +471,17 @@ def test_local_adam_gets_less_server_momentum(asked: dict[str, Any], momentum: f
 @pytest.mark.parametrize(
     ("asked", "percent"),
     [
-        ({}, 1),
+        ({}, 10),
         ({"optimizer": "adamw"}, 10),
-        ({"optimizer": "adam", "server_optimizer": "none"}, 10),
+        ({"secure_aggregation": True}, 1),
+        ({"secure_aggregation": True, "optimizer": "adam"}, 10),
+        ({"secure_aggregation": True, "max_regression": "10%"}, 10),
         ({"optimizer": "adamw", "max_regression": "1%"}, 1),
         ({"optimizer": "adamw", "preset": "flower"}, 0),
     ],
 )
-def test_local_adam_gets_a_looser_backstop(asked: dict[str, Any], percent: int) -> None:
+def test_only_masked_sgd_gets_a_strict_backstop(asked: dict[str, Any], percent: int) -> None:
+    """JOINT-8, MASK-14."""
     settings = resolve(read_values({"task": "synthetic", **asked})).settings
     assert settings.params.scoring.max_regression_ppm == percent * 10_000
 

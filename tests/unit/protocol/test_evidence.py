@@ -53,11 +53,11 @@ def judge(effects, *, noise=0, progress=0.0, trust=1.0, is_established=None, dou
 @pytest.mark.parametrize(
     ("effect", "trust", "evidence"),
     [
-        (-50, 3.0, -0.1),  # (-50 + 20) / (80 + 20) + 1 * 20 / (80 + 20)
+        (-50, 2.0, -0.1),  # (-50 + 20) / (80 + 20) + 1 * 20 / (80 + 20)
         (-50, 1.0, -0.1),
         (-50, 0.5, -0.2),
         (-50, 0.0, -0.3),
-        (-50, -3.0, -0.3),
+        (-50, -2.0, -0.3),
         (-1000, 1.0, -2.8),  # only the gain is limited
         (1000, 1.0, 3.2),
     ],
@@ -67,9 +67,9 @@ def test_the_tolerance_shrinks_with_the_trust(effect, trust, evidence):
     assert judge([Effects((effect,), usual_size=80, shared_harm=20)], noise=20, trust=trust) == [evidence]
 
 
-@pytest.mark.parametrize(("progress", "tolerance"), [(0.0, 0.2), (0.5, 0.6), (1.0, 1.0)])
+@pytest.mark.parametrize(("progress", "tolerance"), [(0.0, 0.2), (0.5, 0.3), (1.0, 1.8)])
 def test_the_tolerance_grows_with_the_progress(progress, tolerance):
-    """JOINT-7: it is (20 + 80 p) / (20 + 80)."""
+    """JOINT-7: it is (20 + 80 * 2 p^4) / (20 + 80)."""
     assert judge([Effects((0,), usual_size=80, shared_harm=0)], noise=20, progress=progress) == [tolerance]
 
 
@@ -78,9 +78,9 @@ def list_effects(*values_by_validator):
 
 
 def test_the_tolerance_grows_with_the_disagreement():
-    """JOINT-7: the mean gains are 1 and -1, and the validators lie 0.3, 0 and 0.5 from them."""
+    """JOINT-7: the mean gains are 1 and -1, and the validators lie 0.3, 0 and 0.5 from them. Half of the median counts."""
     effects = list_effects((60, -80), (100, -100), (120, -180))
-    assert judge(effects, doubted=1) == [1.3, -0.7]
+    assert judge(effects, doubted=1) == [1.15, -0.85]
     assert judge(effects, doubted=1, trust=0) == [1, -1]
 
 
@@ -92,7 +92,7 @@ def test_a_liar_alone_makes_no_disagreement():
 def test_disagreement_about_newcomers_does_not_count():
     """JOINT-7: or a crowd of them could raise everybody's tolerance."""
     effects = list_effects((100, -200), (100, 0), (100, 200))
-    assert judge(effects, doubted=1) == [2, 1]
+    assert judge(effects, doubted=1) == [1.5, 0.5]
     assert judge(effects, doubted=1, is_established=[True, False]) == [1, 0]
 
 

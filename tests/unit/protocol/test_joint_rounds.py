@@ -296,7 +296,7 @@ def test_a_harmful_trainer_loses_its_weight_in_the_same_round():
     assert [item.weights for item in first.body.passes] == [(WEIGHT_ONE // 5,) * 5, without_it]
     assert [item.weights for item in second.body.passes] == [without_it]
     assert list_reasons(first) == list_reasons(second) == ["ACCEPTED"] * 4 + ["LOW_TRUST"]
-    assert chain.trust(4) == -3 * PPM
+    assert chain.trust(4) == -2 * PPM
 
 
 @pytest.mark.parametrize(
@@ -388,15 +388,15 @@ def test_only_the_first_pass_gives_evidence():
     assert (chain.trust(0), chain.trust(1)) == (AFTER_HARM, AFTER_HELP)
 
 
-@pytest.mark.parametrize(("parent", "elevenths"), [(1.0, 1), (0.5, 6), (0.0, 11), (9.0, 1)])
-def test_the_progress_raises_the_tolerance_but_not_the_noise_level(parent, elevenths):
-    """JOINT-6, JOINT-7: the usual effect is 10^8. Neither one validator's claims nor filled losses change anything."""
+@pytest.mark.parametrize(("parent", "tolerance"), [(1.0, 90_909), (0.5, 204_545), (0.25, 666_192), (9.0, 90_909)])
+def test_the_progress_raises_the_tolerance_but_not_the_noise_level(parent, tolerance):
+    """JOINT-6, JOINT-7: it is (1 + 20 p^4) / 11. Neither one validator's claims nor filled losses change anything."""
     chain = start()
     chain.assess(dict.fromkeys(range(5), 1.0), by=[3], parent=0.0, model=0.0)
     chain.assess({0: 0.0}, parent=parent, model=parent, filled_losses=(0.25, 0.25))
     chain.commit()
     assert chain.state.core.noise_level == 10**7
-    assert chain.trust(0) == INITIAL_TRUST + elevenths * PPM // 11
+    assert chain.trust(0) == INITIAL_TRUST + tolerance
 
 
 def test_the_noise_level_only_rises():
@@ -452,7 +452,7 @@ def test_the_first_trainer_to_arrive_sets_neither_noise_norm_nor_noise_level():
     assert chain.state.core.noise_norm == 100
 
 
-@pytest.mark.parametrize(("score", "trust", "accepted"), [(-0.005, 12 / 11, 5), (-0.04, 1 / 3, 5), (-0.06, -3, 4)])
+@pytest.mark.parametrize(("score", "trust", "accepted"), [(-0.005, 12 / 11, 5), (-0.04, 1 / 3, 5), (-0.06, -2, 4)])
 def test_lasting_harm_costs_weight_by_its_size(score, trust, accepted):
     """JOINT-7, TRUST-20: trust between 0 and 1 settles at (11 + 20 x) / 9."""
     chain = Chain(trainers=5, validators=1, params=build_joint_params())
@@ -519,19 +519,19 @@ def test_trouble_that_all_share_costs_no_trainer_its_trust():
 @pytest.mark.parametrize(
     ("validators", "approving", "trust"),
     [
-        (2, 1, 436_363),
+        (2, 1, 240_908),
         (3, 1, AFTER_HARM),
         (3, 2, AFTER_HELP),
         (4, 1, AFTER_HARM),
-        (4, 2, 436_363),
+        (4, 2, 240_908),
         (4, 3, AFTER_HELP),
         (6, 2, AFTER_HARM),
-        (6, 3, 436_363),
+        (6, 3, 240_908),
         (7, 5, AFTER_HELP),
     ],
 )
 def test_evidence_is_the_mean_gain_without_the_highest_and_the_lowest_third(validators, approving, trust):
-    """JOINT-7: the gains are 10/11 and -3. An even split gives their mean -23/22, and the disagreement 43/22 / 5."""
+    """JOINT-7: the gains are 10/11 and -3. An even split gives their mean -23/22, and tolerates 43/22 / 5 / 2."""
     chain = start(validators=validators)
     chain.assess(by=range(approving))
     finish(chain, {0: HARMFUL})
@@ -544,7 +544,7 @@ def test_one_validator_protects_no_update():
     chain.assess({0: 1.0}, by=[3], parent=0.0, model=0.0)
     chain.assess({0: HARMFUL}, parent=0.25, model=0.25)
     assert list_reasons(finish(chain))[0] == "LOW_TRUST"
-    assert chain.trust(0) == INITIAL_TRUST - 3 * PPM + 85 * PPM // 110
+    assert chain.trust(0) == INITIAL_TRUST - 3 * PPM + 666_192  # the tolerance at a progress of 3/4
 
 
 APPROVALS = [(2, 0, False), (2, 1, True), (3, 1, False), (3, 2, True), (4, 2, True), (6, 2, False), (6, 3, True)]
@@ -596,10 +596,10 @@ def test_a_distrusted_trainer_is_scored_without_weight_and_can_return():
         assert (block.rejected[0].reason, block.rejected[0].weight, len(block.body.passes)) == (Reason.LOW_TRUST, 0, 1)
         assert chain.trainers[0].public_key in get_active_trainers(chain.state)
     play(chain, {0: 0.0})
-    assert chain.trust(0) == -3 * PPM, "an idle update brings no trust back"
+    assert chain.trust(0) == -2 * PPM, "an idle update brings no trust back"
     assert len(play(chain, {0: 1.0}).accepted) == 4
-    assert chain.trust(0) == -2 * PPM, "the best update brings back no more than a usual one"
-    assert [len(play(chain).accepted) for _ in range(4)] == [4, 4, 4, 5]
+    assert chain.trust(0) == -PPM, "the best update brings back no more than a usual one"
+    assert [len(play(chain).accepted) for _ in range(3)] == [4, 4, 5]
 
 
 def test_a_chain_whose_trainers_are_all_distrusted_continues():
@@ -639,7 +639,7 @@ def test_the_backstop_tries_ever_shorter_steps(optimizer, refused, backstop, cli
 
 @pytest.mark.parametrize(
     ("model", "filled_losses", "backstop"),
-    [(0.1, (2.0, 2.1), Backstop.SHORT_STEP), (REFUSED, (2.0, 1.9), Backstop.NONE)],
+    [(0.1, (2.0, 2.3), Backstop.SHORT_STEP), (REFUSED, (2.0, 1.9), Backstop.NONE)],
 )
 def test_the_backstop_judges_by_filled_losses(model, filled_losses, backstop):
     """JOINT-8: a liar and a validator with few classes do not approve a step together. The block keeps both kinds."""
@@ -685,8 +685,8 @@ def test_steps_grow_again_from_the_shortest_one_while_the_loss_falls():
 @pytest.mark.parametrize(
     ("changes", "model", "backstops"),
     [
-        ({"optimizer": NESTEROV}, 0.527, [Backstop.NONE, Backstop.PLAIN_STEP]),
-        ({"optimizer": NESTEROV}, 0.523, [Backstop.NONE]),
+        ({"optimizer": NESTEROV}, 0.752, [Backstop.NONE, Backstop.PLAIN_STEP]),
+        ({"optimizer": NESTEROV}, 0.748, [Backstop.NONE]),
         ({"optimizer": NESTEROV, "max_regression_ppm": 0}, 0.7, [Backstop.NONE]),
         ({"optimizer": NESTEROV, "max_regression_ppm": 20_000}, 0.552, [Backstop.NONE, Backstop.PLAIN_STEP]),
         ({"optimizer": NESTEROV, "max_regression_ppm": 20_000}, 0.548, [Backstop.NONE]),
@@ -711,7 +711,7 @@ def test_the_limit_is_loose_while_running_statistics_lag():
         compute_limit(ScoringParams(), [encode_loss(1.0)] * rounds, has_statistics=True) / 2**149
         for rounds in (1, 2, 3, 4)
     ]
-    assert limits == pytest.approx([1.01 * mean for mean in (1.75, 1.5, 1.25, 1.0)])
+    assert limits == pytest.approx([1.1 * mean for mean in (1.75, 1.5, 1.25, 1.0)])
 
 
 @pytest.mark.slow
@@ -730,7 +730,7 @@ def test_the_limit_is_loose_while_running_statistics_lag():
 )
 def test_the_limit_follows_the_last_losses(parents, model, is_refused):
     """JOINT-8."""
-    chain = start()
+    chain = start(max_regression_ppm=10_000)
     for parent in parents[:-1]:
         chain.assess(parent=parent, model=parent)
         chain.commit()

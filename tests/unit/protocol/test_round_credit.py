@@ -77,4 +77,4 @@ def test_scored_alone_one_accepted_update_makes_up_for_a_rejection():
     for _ in range(3):
         chain.play_round()
         trust.append(chain.trust(0))
-    assert trust == [0, 1_500_000, 2_250_000, 2_625_000]
+    assert trust == [0, 1_500_000, 2_000_000, 2_000_000]

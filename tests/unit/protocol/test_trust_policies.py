@@ -151,15 +151,15 @@ def test_penalty_starts():
 @pytest.mark.parametrize(
     ("trust", "evidence", "expected"),
     [
-        (1_000_000, 1_000_000, 2_000_000),
+        (1_000_000, 800_000, 1_800_000),
         (1_000_000, -300_000, 700_000),
-        (3_000_000, 0, 2_000_000),
+        (2_000_000, 0, 1_500_000),
         (400_000, 0, 700_000),
         (0, 0, 500_000),
         (-1, 0, -1),  # negative trust does not return with time
         (-2_000_000, 500_000, -1_500_000),
-        (-2_000_000, -3_000_000, -3_000_000),
-        (3_000_000, 3_000_000, 3_000_000),
+        (-1_000_000, -3_000_000, -2_000_000),
+        (2_000_000, 3_000_000, 2_000_000),
     ],
 )
 def test_penalty_moves_trust_halfway_to_one_and_adds_the_evidence(trust, evidence, expected):
@@ -187,7 +187,7 @@ def test_penalty_changes_nothing_for_a_missed_round():
     assert credit(PENALTY, state, [], 5) == state
 
 
-@pytest.mark.parametrize(("trust", "expected"), [(3_000_000, 0), (1, 0), (-2_000_000, -2_000_000)])
+@pytest.mark.parametrize(("trust", "expected"), [(2_000_000, 0), (1, 0), (-2_000_000, -2_000_000)])
 def test_penalty_takes_all_trust_above_zero_for_a_fault(trust, expected):
     """TRUST-21: a fault does not wipe out negative trust."""
     assert credit(PENALTY, build_state(a=(trust, 0)), [faulty(A)], 1).entries[A] == TrustEntry(expected, 5, 0)
@@ -195,7 +195,7 @@ def test_penalty_takes_all_trust_above_zero_for_a_fault(trust, expected):
 
 def test_penalty_weighs_by_the_trust_between_zero_and_one():
     """TRUST-19: negative trust does not lower what trainers on probation may hold."""
-    state = build_state(a=(3_000_000, 0), b=(600_000, 0), c=(-3_000_000, 0), d=(2_000_000, 1))
+    state = build_state(a=(2_000_000, 0), b=(600_000, 0), c=(-2_000_000, 0), d=(2_000_000, 1))
     assert list(effective_trust(PENALTY, state, [A, B, C, D]).values()) == [1_000_000, 600_000, 0, 400_000]
     assert effective_trust(PENALTY, state, [C, D]) == {C: 0, D: 1_000_000}
 

@@ -160,7 +160,7 @@ def test_a_release_s_backstop_is_restored_after_an_interruption(
         raise KeyboardInterrupt
 
     assert f" --set-json chain.options={json.dumps(options)} " in upgrade.read_text()
-    assert "without its backstop during this test (--max-regression 0% instead of 1%)" in messages[0]
+    assert "without its backstop during this test (--max-regression 0% instead of 10%)" in messages[0]
 
 
 def test_invalid_changes_of_validators(
