@@ -78,7 +78,7 @@ def list_effects(*values_by_validator):
 
 
 def test_the_tolerance_grows_with_the_disagreement():
-    """JOINT-7: the mean gains are 1 and -1, and the validators lie 0.3, 0 and 0.5 from them. Half of the median counts."""
+    """JOINT-7: the mean gains are 1 and -1, and the validators lie 0.3, 0 and 0.5 from them: 0.3 / 2 counts."""
     effects = list_effects((60, -80), (100, -100), (120, -180))
     assert judge(effects, doubted=1) == [1.15, -0.85]
     assert judge(effects, doubted=1, trust=0) == [1, -1]
