@@ -174,9 +174,11 @@ def _read_detail(body: Body, index: int, cause: Cause, relative_clip: float) -> 
     return details.get(cause, ())
 
 
-def _explain(cause: Cause, detail: tuple[int, ...]) -> str:
+def _explain(params: ChainParams, cause: Cause, detail: tuple[int, ...]) -> str:
     """Return a cause and its typical detail as a clause that follows "because"."""
     match cause:
+        case "low_trust" if get_policy(params.trust).credit is None:  # a plug-in may ignore the scores
+            return f"the trust policy {params.trust.policy} gave it less trust than others"
         case "low_trust":
             validators = show_count(detail[1], "validator")
             return f"scores lowered its trust: in a typical round, {detail[0]} of {validators} gave it a negative score"
@@ -333,7 +335,7 @@ def _describe_loss(params: ChainParams, trainer: bytes, totals: _ShareTotals, *,
         last=totals.last,
         kept=totals.kept,
         cause=cause,
-        explanation=_explain(cause, typical_detail),
+        explanation=_explain(params, cause, typical_detail),
         has_ended=has_ended,
         known_to_differ=tuple(key.hex() for key in (*named_trainers, trainer)) if naming_helps else (),
     )

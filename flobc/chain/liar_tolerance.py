@@ -6,13 +6,20 @@ harm it. Otherwise a liar and one honest validator approve the updates of the li
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from flobc.protocol.params import ChainParams
 from flobc.protocol.quorum import get_fault_tolerance
 from flobc.protocol.update_protection import get_protection
 
 
 def describe_liar_tolerance(
-    params: ChainParams, validators: int, *, has_common_examples: bool, is_iid: bool = False
+    params: ChainParams,
+    validators: int,
+    *,
+    has_common_examples: bool,
+    is_iid: bool = False,
+    unused_by: Sequence[str] = (),
 ) -> str:
     """Return a clause that says whether the model tolerates a lying validator, and what would make it so.
 
@@ -21,6 +28,7 @@ def describe_liar_tolerance(
         validators: The number of its validators.
         has_common_examples: Whether its genesis names common examples.
         is_iid: Whether the validators' data is known to be IID, because FLoBC has divided it so.
+        unused_by: The names of the validators that do not use the common examples.
 
     Examples:
         >>> describe_liar_tolerance(ChainParams(), 3, has_common_examples=True)
@@ -35,7 +43,9 @@ def describe_liar_tolerance(
         needs.append("--scoring joint and --trust penalty, the only rules for which this was measured")
 
     is_alike = has_common_examples or is_iid
-    if needs and not is_alike:
+    if unused_by and not is_iid:
+        needs.append(f"the use of the common examples by {', '.join(unused_by)} (`flobc doctor` says what prevents it)")
+    elif needs and not is_alike:
         needs.append("IID validators or --common-examples")
     if needs:
         return f"the model tolerates no lying validator; that needs {', and '.join(needs)}"

@@ -185,7 +185,7 @@ _terms_options = bundle(
         "--common-examples",
         PARAMETERS["common_examples"].kind,
         f"publish {EXAMPLES_PER_CLASS} examples of each class for all validators: from a public file or folder; "
-        "from-data: from --data (default for a TASK with --data); or none; this needs every steward",
+        "from-data: from --data, if that is public; or none (default); this needs every steward",
         section=_TERMS,
     ),
     flag("--compare-alone", "let each site also train alone (default: only for a small model)", section=_TERMS),

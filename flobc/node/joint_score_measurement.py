@@ -77,12 +77,14 @@ class References:
     ) -> None:
         self._engine = engine
         self.public = public
-        self._common_examples = None if common_examples is None else common_examples.examples
+        is_partitioned = has_capability(engine.task, PartitionedTask)  # its examples only name partitions
+        self._common_examples = None if common_examples is None or is_partitioned else common_examples.examples
         self.data = ReferenceData(engine.task, engine.genesis, shard, common_examples)
         self._evaluation_examples = evaluated
-        self._sample_size = None if has_capability(engine.task, PartitionedTask) else get_sample_size(engine.genesis)
+        self._sample_size = None if is_partitioned else get_sample_size(engine.genesis)
 
         self._needs_all_steps = False
+        self._states_filled_losses = self.data.has_common_examples
         self._directions: ByteBoundedMemo[Vector] = ByteBoundedMemo(2, lambda _: 1)
         self._common_sketches: ByteBoundedMemo[Vector] = ByteBoundedMemo(2, lambda _: 1)
         self._filled_losses: ByteBoundedMemo[float] = ByteBoundedMemo(2, lambda _: 1)
@@ -120,11 +122,24 @@ class References:
     def list_filled_losses(self, models: Sequence[tuple[bytes, Vector]]) -> list[float]:
         """Return the losses of models, each with its digest, on a fixed sample of the filled shard (JOINT-3).
 
-        There are none if the validator does not use common examples.
+        There are none if the validator does not use common examples, or once the task has failed on this sample.
         """
-        if not self.data.has_common_examples:
+        if not self._states_filled_losses:
             return []
-        return [self._filled_losses.get(digest, partial(self._evaluate_filled, model)) for digest, model in models]
+
+        try:
+            return [self._filled_losses.get(digest, partial(self._evaluate_filled, model)) for digest, model in models]
+        except (TransientError, WorkerDied):
+            raise
+        except Exception as error:  # a user's task may raise anything; the other losses still count
+            # The backstop averages a validator's recent losses, so their two kinds must not alternate (JOINT-8).
+            self._states_filled_losses = False
+            logger.warning(
+                "A validator cannot measure a loss with the agreed class shares, so until it restarts, it judges steps "
+                "by its own examples alone: %s",
+                error,
+            )
+            return []
 
     def _evaluate_filled(self, model: Vector) -> float:
         sample = self.data.draw(self._count_reference_examples(), seed=0)

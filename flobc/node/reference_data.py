@@ -8,6 +8,7 @@ on these examples too, but the losses and metrics that people see never use them
 Common examples come from the creator of the chain, and wrong ones would mislead all validators at once. So a validator
 that needs them first tests them on the classes that it has. It trains a model without some of its own examples. If the
 model fits the common examples of these classes clearly worse than those, the validator uses its shard as it is.
+It also does so if they lack the classes of much of its own data, or give these classes almost no share.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ import numpy.typing as npt
 
 from flobc.errors import TransientError
 from flobc.host.process_pool import WorkerDied
+from flobc.learning.task_api.capabilities import PartitionedTask, has_capability
 from flobc.learning.task_api.common_examples import EXAMPLES_PER_CLASS, CommonExamples, read_arrays
 from flobc.learning.task_api.task import Examples, Indices, Task, TrainSettings, Vector, concatenate
 from flobc.learning.task_api.train_settings import decode_train_settings
@@ -35,6 +37,10 @@ _HELD_OUT_PER_CLASS = 20
 """More examples of a class would hardly sharpen the comparison with 20 common ones."""
 _DEVIATIONS = 3.0
 """True common examples exceed this in about one of 1,000 tests."""
+_MAX_UNCOVERED_PART = 0.25
+"""At most this part of a shard may have classes that the common examples lack. A site may have a rare one alone."""
+_NEGLIGIBLE_SHARE = 0.01
+"""A smaller share is negligible, so a rare outcome is not. With over ten classes, the bound falls in proportion."""
 
 
 class ReferenceData:
@@ -115,6 +121,9 @@ def _find_refusal(task: Task, genesis: Genesis, shard: Examples, common: CommonE
 
     The test cannot find wrong examples of a class that the validator lacks, unless they resemble a class that it has.
     """
+    if has_capability(task, PartitionedTask):
+        return "the task divides its data itself"
+
     # The learning rate of a private chain is meant for clipped gradients, and a validator does not clip.
     settings = task.default_settings if genesis.params.privacy.noise else decode_train_settings(genesis.training)
     settings = replace(settings, steps=_TEST_STEPS, epochs=None, schedule="constant")
@@ -122,6 +131,8 @@ def _find_refusal(task: Task, genesis: Genesis, shard: Examples, common: CommonE
     try:
         if shard.labels.shape[1:] != common.examples.labels.shape[1:]:
             return "their labels have another form than its own"
+        if refusal := _find_share_refusal(shard, common):
+            return refusal
         if not _lacks_class(shard, common):
             return None  # it takes only the shares
         deviations = _compare_classes(task, settings, shard, common)
@@ -137,6 +148,21 @@ def _find_refusal(task: Task, genesis: Genesis, shard: Examples, common: CommonE
     worst_label = max(deviations, key=deviations.__getitem__)
     if max(deviations[worst_label], sum(deviations.values()) / math.sqrt(len(deviations))) > _DEVIATIONS:
         return f"they do not resemble its own examples, least of all those of class {worst_label}"
+    return None
+
+
+def _find_share_refusal(shard: Examples, common: CommonExamples) -> str | None:
+    """Return why the classes and their shares do not fit a validator's data, or None.
+
+    A validator's own shares may be far from the true ones, so it refuses only those that would hide its data.
+    """
+    uncovered_part = np.isin(shard.labels, common.classes, invert=True).mean()
+    if uncovered_part > _MAX_UNCOVERED_PART:
+        return "they lack the classes of more than a quarter of its own examples"
+
+    is_negligible = common.shares < _NEGLIGIBLE_SHARE * min(1, 10 / len(common.classes))
+    if np.isin(shard.labels, common.classes[is_negligible]).mean() >= 0.5:
+        return "they give almost no share to the classes of at least half of its own examples"
     return None
 
 

@@ -71,7 +71,7 @@ from flobc.protocol.versions import PROTOCOL_VERSION
 from flobc.runtime import connection_monitor
 from flobc.runtime.connection_monitor import describe_expiry, describe_throttling, is_expiring, read_expiries
 from flobc.runtime.disk_usage import SOON_DAYS, UsageRecord, find_records, measure_disk, measure_redis, show_record
-from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, COMMON_EXAMPLES_FILE_NAME, read_health_issues
+from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, COMMON_EXAMPLES_WARNING_FILE, read_health_issues
 from flobc.runtime.participation_monitor import compute_quiet_span
 from flobc.runtime.settings import find_kafka, find_redis, find_tls
 from flobc.study_proof.chain_study import build_annotations, read_study
@@ -85,7 +85,7 @@ NEWEST_RECORDS = 500
 """How many records of the log are searched for the last seal."""
 SKEW_S = 2.0
 """Smallest clock difference that is reported. TLS certificates and timestamps in logs depend on clocks."""
-WARNING_FILES = (connection_monitor.FILE_NAME, COMMON_EXAMPLES_FILE_NAME)
+WARNING_FILES = (connection_monitor.FILE_NAME, COMMON_EXAMPLES_WARNING_FILE)
 """The files in a service's data directory whose lines are warnings."""
 LAG = 3
 """How many blocks a ledger may lag behind another while the chain grows."""

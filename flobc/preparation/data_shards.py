@@ -386,7 +386,8 @@ def find_common_examples(
         origin: A value of ``--common-examples`` that the user gave outside the settings, as for a study.
 
     Raises:
-        UsageError: If the examples cannot be read, or have no classes although the user asked for them.
+        UsageError: If the examples cannot be read, lack a class of ``splits``, or have no classes although the user
+            asked for them.
     """
     is_suggested = origin is None and settings.sources.get("common_examples") == TASK
     origin = origin or settings.common_examples
@@ -404,7 +405,16 @@ def find_common_examples(
 
     if is_suggested and not has_classes(pool):
         return None  # the task's options may leave too few examples
-    return build_common_examples(pool, derive_seed(settings.seed, "common examples"))
+
+    common = build_common_examples(pool, derive_seed(settings.seed, "common examples"))
+    if splits is not None and has_classes(splits.train):
+        missing_classes = np.setdiff1d(splits.train.labels, common.classes)
+        if len(missing_classes):
+            raise UsageError(
+                f"--common-examples {origin} lacks {len(missing_classes)} of the data's classes, such as class "
+                f"{missing_classes[0]}; give examples of every class."
+            )
+    return common
 
 
 def _load_pool(origin: str, settings: ResolvedSettings, task: Task, splits: Splits | None) -> Examples:

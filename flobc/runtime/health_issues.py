@@ -14,7 +14,7 @@ ISSUES_FILE_NAME = "health-issues"
 """Name of a file in a service's data directory. It lists the nodes that do not take part in the chain, with causes."""
 BACKDOORS_FILE_NAME = "backdoors"
 """Name of a file in a validator's data directory. It lists the backdoors that its triggers find in the newest model."""
-COMMON_EXAMPLES_FILE_NAME = "common-examples-unused"
+COMMON_EXAMPLES_WARNING_FILE = "common-examples-unused"
 """Name of a file in a validator's data directory. It says why the validator does not use the common examples."""
 
 

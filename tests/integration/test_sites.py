@@ -142,6 +142,7 @@ def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation, ot
     (folder / "made-up").mkdir()
     (folder / "made-up" / "rows.txt").write_text("made up")
     terms = "--data made-up --dataset patients --rounds 5 --round-timeout 1h --purpose 'Look around' --dir north"
+    terms += " --common-examples from-data"
     digest = sites.ask(f"flobc study propose probe code/task.py --keep-updates {terms}")["digest"]
     for name in SITES:
         sites.wait_for(name, "probe")

@@ -41,7 +41,7 @@ from flobc.protocol.params import ChainParams
 from flobc.protocol.trust import get_agreed_sizes
 from flobc.report.traffic import compute_traffic
 from flobc.runtime.disk_usage import UsageRecord, find_records, show_record
-from flobc.runtime.health_issues import COMMON_EXAMPLES_FILE_NAME, read_health_issues
+from flobc.runtime.health_issues import COMMON_EXAMPLES_WARNING_FILE, read_health_issues
 from flobc.study_proof.documents import encode_document
 from flobc.study_proof.participation import list_study_facts
 
@@ -125,7 +125,7 @@ def describe_tolerance(reader: ChainReader, path: Path | None) -> dict[str, obje
         # Other tasks may divide their data themselves, and so may the parties of a genesis that does not run here.
         is_divided_here = is_shipped(genesis.task) and (reader.height > 0 or is_system_directory(path))
         is_iid = is_divided_here and load_settings(path, genesis.params).validator_partition in IID_SCHEMES
-        unused_by = sorted(file.parent.name for file in path.glob(f"nodes/*/{COMMON_EXAMPLES_FILE_NAME}"))
+        unused_by = sorted(file.parent.name for file in path.glob(f"nodes/*/{COMMON_EXAMPLES_WARNING_FILE}"))
     if unused_by:
         data["common_examples_unused_by"] = unused_by
 
@@ -133,8 +133,9 @@ def describe_tolerance(reader: ChainReader, path: Path | None) -> dict[str, obje
     data["liar_tolerance"] = describe_liar_tolerance(
         configuration.params,
         len(configuration.validators),
-        has_common_examples=bool(genesis.common_examples) and not unused_by,
+        has_common_examples=bool(genesis.common_examples),
         is_iid=is_iid,
+        unused_by=unused_by,
     )
     return data
 

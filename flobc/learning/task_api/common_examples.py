@@ -52,7 +52,7 @@ class CommonExamples:
     @property
     def shares(self) -> npt.NDArray[np.float64]:
         """The agreed share of each class, of shape (K,). Their sum is 1."""
-        shares: npt.NDArray[np.float64] = self.counts / self.counts.sum()
+        shares: npt.NDArray[np.float64] = self.counts / self.counts.sum(dtype=np.float64)  # cannot overflow
         return shares
 
     @cached_property

@@ -61,7 +61,7 @@ from flobc.config.value_types import SHARD_SIZES
 from flobc.errors import FlobcError, UsageError
 from flobc.learning.task_api.calls import describe_missing_feedback
 from flobc.learning.task_api.capabilities import ExplainedTask, PartitionedTask, has_capability
-from flobc.learning.task_api.common_examples import FILE_NAME as COMMON_EXAMPLES_FILE
+from flobc.learning.task_api.common_examples import FILE_NAME as COMMON_EXAMPLES_DATA_FILE
 from flobc.learning.task_api.common_examples import encode_common_examples
 from flobc.learning.task_api.task import Task
 from flobc.learning.user_code.plugins import ALLOW_VARIABLE
@@ -153,7 +153,7 @@ def create_system(
     if shards is not None and (sizes := shards.count_examples()) is not None:
         write_atomically(root / SHARDS_FILE, [json.dumps(sizes).encode()])
     if prepared.common_examples is not None:
-        write_atomically(root / COMMON_EXAMPLES_FILE, [encode_common_examples(prepared.common_examples)])
+        write_atomically(root / COMMON_EXAMPLES_DATA_FILE, [encode_common_examples(prepared.common_examples)])
     (root / "initial").mkdir(exist_ok=True)
     FileModels(root / "initial").put(prepared.genesis.initial_model, prepared.initial_model)
     for index in range(ledgers):

@@ -1,8 +1,8 @@
 """The common examples of a study: from the proposer's public examples into the proposal, and to a steward (STUDY-29).
 
 All members read a proposal before any steward decides, so nobody could agree in time to publish rows of a site. So
-these never become common. Other examples do only if the proposer says so, or if they must be public anyway, because a
-task's code reads them.
+these never become common. Other examples do only if the proposer says so: even ``--data`` may be an extract of
+private rows.
 """
 
 from __future__ import annotations
@@ -17,18 +17,16 @@ import numpy as np
 
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import FROM_DATA, NO_COMMON_EXAMPLES
-from flobc.errors import DataError, FlobcError, UsageError, describe_origin
+from flobc.errors import DataError, UsageError, describe_origin
 from flobc.learning.data.task_uri import list_classes
-from flobc.learning.task_api.capabilities import ExplainedTask, FileReadingTask, PartitionedTask, has_capability
+from flobc.learning.task_api.capabilities import ExplainedTask, FileReadingTask, has_capability
 from flobc.learning.task_api.common_examples import (
     CommonExamples,
     build_common_examples,
     decode_common_examples,
     encode_common_examples,
-    has_classes,
 )
 from flobc.learning.task_api.task import DatasetExamples, Examples, Task, concatenate
-from flobc.learning.user_code.task_code import find_task_code
 from flobc.node.seeds import derive_seed
 from flobc.preparation.data_shards import find_common_examples, find_source
 from flobc.study_proof.records import MAX_RECORD_BYTES, Proposal
@@ -58,26 +56,26 @@ def choose_common_examples(
     Raises:
         UsageError: If the proposer asked for examples that are missing, unreadable, too large, or lack a class.
     """
-    if source == NO_COMMON_EXAMPLES:
+    if source in (None, NO_COMMON_EXAMPLES):
         return None
 
-    if source is None:
-        common = _choose_by_default(settings, task) if public_examples else None
-    elif source != FROM_DATA:
-        common = _fit_into_proposal(find_common_examples(settings, task, origin=source))
+    if source != FROM_DATA:
+        common = find_common_examples(settings, task, origin=source)
     elif public_examples is not None:
-        common = _build(_read_public_examples(settings, task, public_examples), settings)
+        pool = _read_public_examples(settings, task, public_examples)
+        common = build_common_examples(pool, derive_seed(settings.seed, "common examples"))
     else:
         raise UsageError(
             "The site's own data never becomes common examples, because all members read the proposal; give public "
             "examples with --data, or with --common-examples PATH."
         )
 
+    common = _fit_into_proposal(common)
     if common is not None:
         _require_all_classes(common, task)
         logger.warning(
             "All members, and Kafka's operator, can read the common examples in the proposal: %s. To publish none, "
-            "give --common-examples none.",
+            "leave --common-examples out.",
             common.describe(),
         )
     return common
@@ -103,39 +101,18 @@ def read_common_examples(proposal: Proposal) -> CommonExamples:
     return common
 
 
-def _choose_by_default(settings: ResolvedSettings, task: Task) -> CommonExamples | None:
-    """Return common examples if the public ones are those of a task with code, and have classes."""
-    # A no-code study protects what it derives from --data, so this may be an extract of private rows.
-    has_code = find_task_code(settings.task) is not None
-    if not has_code or has_capability(task, PartitionedTask) or settings.params.scoring.mode != "joint":
-        return None
-
-    try:
-        pool = _load_pool(settings, task)
-        return _build(pool, settings) if has_classes(pool) else None
-    except Exception as error:  # the task's code runs here, and a few examples may be too few for it
-        reason = str(error) if isinstance(error, FlobcError) else f"The task failed ({describe_origin(error)})."
-        logger.warning("The study has no common examples. %s", reason)
-        return None
-
-
 def _read_public_examples(settings: ResolvedSettings, task: Task, path: Path) -> Examples:
+    """Return the examples of ``--data``, which is at ``path``."""
+    source = find_source(settings.data_directory, settings.seed)
     if has_capability(task, FileReadingTask):
-        return task.read_examples(find_source(settings.data_directory, settings.seed), path)
-    return _load_pool(settings, task)
+        return task.read_examples(source, path)
 
-
-def _load_pool(settings: ResolvedSettings, task: Task) -> Examples:
-    """Return the task's training and validation examples. Of few public examples, one part would lack classes."""
-    splits = task.load(find_source(settings.data_directory, settings.seed))
+    # Of few public examples, one part would lack classes.
+    splits = task.load(source)
     parts = (splits.train, splits.validation)
     if any(isinstance(part, DatasetExamples) for part in parts):  # these cannot be joined, and may be augmented
         return splits.validation
     return concatenate(parts)
-
-
-def _build(pool: Examples, settings: ResolvedSettings) -> CommonExamples | None:
-    return _fit_into_proposal(build_common_examples(pool, derive_seed(settings.seed, "common examples")))
 
 
 def _require_all_classes(common: CommonExamples, task: Task) -> None:
@@ -159,6 +136,6 @@ def _fit_into_proposal(common: CommonExamples | None) -> CommonExamples | None:
     if size > _MAX_BYTES:
         raise UsageError(
             f"The common examples take {show_size(size)}, but a proposal has room for {show_size(_MAX_BYTES)}; use "
-            "smaller inputs, or --common-examples none."
+            "smaller inputs, or leave --common-examples out."
         )
     return common

@@ -585,7 +585,10 @@ def _list_cautions(review: Review) -> Iterator[str]:
         yield "the proposer has chosen the first model's weights, with which it can ask about single patients"
 
     if proposal.common_examples and review.overview.name in _list_validators(review):
-        yield "the proposer chose the classes' shares, so a few patients of one class can dominate this site's scores"
+        yield (
+            "the proposer chose the classes' shares, so even one patient of a class that is rare here can dominate "
+            "this site's scores and losses, which all members read"
+        )
     if proposal.rounds:
         yield from _list_training_cautions(review)
 

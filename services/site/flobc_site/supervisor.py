@@ -47,7 +47,7 @@ from flobc.ops.local.launcher import HOST, Launch, become, fork_services, stop_p
 from flobc.ops.local.redis import start_redis
 from flobc.ports.sites import METRICS_ROLES, PORTS
 from flobc.runtime import connection_monitor
-from flobc.runtime.health_issues import COMMON_EXAMPLES_FILE_NAME, read_health_issues
+from flobc.runtime.health_issues import COMMON_EXAMPLES_WARNING_FILE, read_health_issues
 from flobc.runtime.main import EXIT_STOPPED
 from flobc.runtime.service_logs import set_up_logging
 from flobc.runtime.settings import KafkaCommand, read_settings
@@ -293,7 +293,7 @@ class Supervisor:
 
     def _list_warnings(self) -> tuple[str, ...]:
         """Return the sentence of a validator that scores without the study's common examples."""
-        lines = read_health_issues(self._work / "validator", COMMON_EXAMPLES_FILE_NAME)
+        lines = read_health_issues(self._work / "validator", COMMON_EXAMPLES_WARNING_FILE)
         return tuple(f"This site's validator {line}"[:MAX_SENTENCE] for line in lines)
 
     def _read_last_message(self, role: str) -> str:

@@ -40,7 +40,7 @@ from flobc.protocol.params import RULES, ChainParams
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.score_by_loss_or_accuracy import LOSS_LIMIT
 from flobc.runtime.event_loop import EventLoop
-from flobc.runtime.health_issues import COMMON_EXAMPLES_FILE_NAME
+from flobc.runtime.health_issues import COMMON_EXAMPLES_WARNING_FILE
 from flobc.runtime.settings import ValidatorSettings
 
 if TYPE_CHECKING:
@@ -159,7 +159,7 @@ class ScoringProcesses:
     def _report_common_examples(self, why_unused: str | None) -> None:
         """Say in the log, a metric and a file why the validator does not use the common examples, or that it does."""
         self._metrics.set("flobc_common_examples_unused", why_unused is not None)
-        path = self._settings.data / COMMON_EXAMPLES_FILE_NAME
+        path = self._settings.data / COMMON_EXAMPLES_WARNING_FILE
 
         with suppress(OSError):  # other parts report a full disk
             if why_unused is None:

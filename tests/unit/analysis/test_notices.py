@@ -193,6 +193,16 @@ def test_the_share_is_judged_over_many_rounds(honest, changes, causes) -> None:
     assert [notice.cause for notice in repeat(honest, changes).list_notices()] == causes
 
 
+def test_lost_trust_under_a_plugin_is_not_blamed_on_scores(honest: RunResult) -> None:
+    params = honest.state.params
+    params = dataclasses.replace(params, trust=dataclasses.replace(params.trust, policy="own_rules:credit"))
+    (notice,) = repeat(honest, [LIGHT] * WINDOW, params).list_notices()
+
+    text = notice.describe(Annotations(honest.names))
+    assert "because the trust policy own_rules:credit gave it less trust than others" in text
+    assert "score" not in text
+
+
 def test_a_round_without_a_step_counts_with_the_weights_that_it_would_have_had(honest: RunResult) -> None:
     """JOINT-9"""
     block = honest.blocks[0]

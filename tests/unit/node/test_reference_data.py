@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
 
 import numpy as np
 import pytest
@@ -12,6 +14,7 @@ from flobc.learning.task_api.common_examples import CommonExamples, build_common
 from flobc.learning.task_api.lazy_array import LazyArray
 from flobc.learning.task_api.task import DataSource
 from flobc.learning.tasks import get_task
+from flobc.node.joint_score_measurement import References
 from flobc.node.reference_data import ReferenceData
 from flobc.preparation.genesis_builder import prepare_chain
 from tests.support.settings import resolve_keywords
@@ -92,3 +95,61 @@ def test_invalid_common_examples_leave_the_shard_as_it_is(features: np.ndarray, 
 
     assert cause in (data.refusal or "")
     assert data.draw(512, seed=1) is TWO_CLASSES
+
+
+@pytest.mark.parametrize("shard", [TWO_CLASSES, SPLITS.validation])
+@pytest.mark.parametrize("counts", [[1, 1, 1, 1, 1, 10**6], [1, 1, 1, 1, 2**63 - 1, 2**63 - 1]])
+def test_invalid_shares_that_hide_the_data_of_a_validator(shard: Examples, counts: list[int]) -> None:
+    data = ReferenceData(TASK, GENESIS, shard, replace(COMMON, counts=np.array(counts)))
+
+    assert "almost no share" in (data.refusal or "")
+    assert data.draw(512, seed=1) is shard
+
+
+@pytest.mark.parametrize("own_positives", [2, 100, 198])
+@pytest.mark.parametrize("percent", [1, 10])
+def test_a_rare_outcome_keeps_its_share_however_frequent_it_is_at_a_validator(own_positives: int, percent: int) -> None:
+    shard = Examples(np.zeros((200, 20)), (np.arange(200) < own_positives).astype(int))
+    common = replace(build_common_examples(shard, seed=0), counts=np.array([100 - percent, percent]))
+
+    assert ReferenceData(TASK, GENESIS, shard, common).draw(512, seed=1).labels.mean() == percent / 100
+
+
+def test_invalid_common_examples_that_lack_many_classes_of_a_validator() -> None:
+    data = ReferenceData(TASK, GENESIS, SPLITS.validation, build_common_examples(TWO_CLASSES, seed=0))
+    assert "lack the classes" in (data.refusal or "")
+
+
+def build_references(task: Any, shard: Examples) -> References:
+    engine: Any = SimpleNamespace(task=task, genesis=GENESIS)
+    public: Any = None
+    return References(engine, shard, shard, public, COMMON)
+
+
+def test_after_an_unreadable_example_a_validator_states_no_filled_losses(caplog: pytest.LogCaptureFixture) -> None:
+    errors = [OSError("a damaged image")]
+
+    def read(row: int) -> np.ndarray:
+        if errors:
+            raise errors.pop()
+        return np.asarray(SPLITS.validation.features)[row]
+
+    size = len(SPLITS.validation)
+    shard = Examples(LazyArray(np.arange(size), np.zeros((size, 0), np.uint8), read, (20,)), SPLITS.validation.labels)
+    models = [(b"parent", TASK.initial_vector(0)), (b"model", TASK.initial_vector(1))]
+    references = build_references(TASK, shard)
+
+    assert references.list_filled_losses(models) == []
+    assert "a damaged image" in caplog.text
+    assert references.list_filled_losses(models) == [], "the backstop's recent losses must not alternate in kind"
+    assert len(build_references(TASK, shard).list_filled_losses(models)) == 2
+
+
+def test_a_task_that_divides_its_data_ignores_common_examples() -> None:
+    task = SimpleNamespace(load_partitions=lambda source, partitions: SPLITS)
+    references = build_references(task, SPLITS.validation)
+    model = TASK.initial_vector(0)
+
+    assert references.data.refusal == "the task divides its data itself"
+    assert references.list_filled_losses([(b"model", model)]) == []
+    assert references.list_common_sketches(b"model", model, 1, GENESIS.training) == []

@@ -31,7 +31,7 @@ from flobc.preparation.data_shards import build_shards, find_common_examples
 from flobc.preparation.resolve import resolve
 from flobc.protocol.genesis import validate_genesis
 from flobc.research.simulation.scenario import Scenario
-from flobc.runtime.health_issues import COMMON_EXAMPLES_FILE_NAME
+from flobc.runtime.health_issues import COMMON_EXAMPLES_WARNING_FILE
 from tests.support.dialogue import build_genesis
 
 SKEWED: dict[str, Any] = {"task": "synthetic", "validator_partition": "label:2", "trainers": 3, "rounds": 1}
@@ -88,6 +88,14 @@ def test_invalid_pool_without_classes(labels: np.ndarray) -> None:
 def test_invalid_file_that_is_missing() -> None:
     with pytest.raises(DataError, match=r"--common-examples nowhere\.npz: There is no file"):
         find(task="synthetic", common_examples="nowhere.npz")
+
+
+def test_invalid_file_that_lacks_classes(tmp_path: Path) -> None:
+    two_classes = SPLITS.test[np.flatnonzero(SPLITS.test.labels < 2)]
+    np.savez(tmp_path / "two.npz", features=two_classes.features, labels=two_classes.labels)
+
+    with pytest.raises(UsageError, match="lacks 2 of the data's classes, such as class 2"):
+        run(**SKEWED, common_examples=str(tmp_path / "two.npz"))
 
 
 def test_invalid_digest_in_a_genesis() -> None:
@@ -178,10 +186,11 @@ def test_a_new_genesis_has_its_file_and_status_and_doctor_name_a_validator_witho
     assert decode_common_examples((root / FILE_NAME).read_bytes()).digest == load_genesis(root).common_examples
     assert "tolerates 1 lying validator of 4" in read_status()["liar_tolerance"]
 
-    (root / "nodes" / "validator-2" / COMMON_EXAMPLES_FILE_NAME).write_text("scores without them\n")
+    (root / "nodes" / "validator-2" / COMMON_EXAMPLES_WARNING_FILE).write_text("scores without them\n")
     status = read_status()
     assert status["common_examples_unused_by"] == ["validator-2"]
-    assert "tolerates no lying validator" in status["liar_tolerance"]
+    assert "no lying validator; that needs the use of the common examples by validator-2" in status["liar_tolerance"]
+    assert "--common-examples" not in status["liar_tolerance"]
     assert list(check_health_issues(root)) == [CheckResult("warning", "validator-2", "scores without them")]
 
 

@@ -28,7 +28,7 @@ from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.roles.duty_types import Assess, EvaluateBase
-from flobc.runtime.health_issues import COMMON_EXAMPLES_FILE_NAME, read_health_issues
+from flobc.runtime.health_issues import COMMON_EXAMPLES_WARNING_FILE, read_health_issues
 from flobc.runtime.settings import ValidatorSettings
 from flobc_validator import scoring_pool
 from flobc_validator.reading_stores import open_reading_stores
@@ -220,6 +220,6 @@ def test_a_validator_without_the_common_examples_continues_and_says_so(
             assert processes.evaluate(DUTY).report.loss > 0
 
         assert scrape(metrics)["flobc_common_examples_unused", ()] == is_unused
-        assert len(read_health_issues(tmp_path, COMMON_EXAMPLES_FILE_NAME)) == is_unused
+        assert len(read_health_issues(tmp_path, COMMON_EXAMPLES_WARNING_FILE)) == is_unused
         assert caplog.text.count("scores without the common examples") == 1
         (tmp_path / FILE_NAME).write_bytes(encode_common_examples(common))

@@ -72,6 +72,7 @@ def test_a_steward_sees_the_public_rows_with_which_validators_will_score(flobc):
     assert "20 of no (75 %), 20 of yes (25 %)" in review
     assert "the model tolerates 1 lying validator of 4" in review
     assert "may start with too few" not in review
+    assert re.search("even one patient .* scores and losses", review)
 
     with np.load(Path("south", re.search(r"open (\S+)", review)[1])) as file:
         inputs = file["features."][:, 0]
@@ -115,12 +116,15 @@ def propose(task, sample, common_examples=None):
     return build_proposal(FEDERATION.newest, terms, task, {}, sample)
 
 
-def test_a_task_with_code_takes_them_from_its_public_examples():
+def test_a_task_with_code_publishes_examples_only_if_the_proposer_says_so():
     Path("common_task.py").write_text(EXAMPLE)
     own = Path("own.csv").absolute()
     sample = Sample(own, Path("public.csv").absolute())
-    assert len(read_common_examples(propose("common_task.py", sample)).examples) == 60
+    assert len(read_common_examples(propose("common_task.py", sample, "from-data")).examples) == 60
 
+    by_default = propose("common_task.py", sample)
+    assert not by_default.common_examples
+    assert "--common-examples" in describe_tolerance(by_default, FEDERATION.newest, 4, is_started=False)
     assert not propose("common_task.py", sample, "none").common_examples
     assert not propose("common_task.py", Sample(own)).common_examples
     assert not propose("synthetic", Sample(own)).common_examples, "a shipped task would read the site's data"
@@ -131,21 +135,19 @@ def test_a_proposal_takes_fewer_examples_of_each_class_if_it_has_no_room_for_all
         f"{EXAMPLE}\nlarge = Examples(np.random.rand(80, 4000), [0, 0, 0, 1] * 20)\n"
         "task.load = lambda _: Splits(*[large] * 3)"
     )
-    common = read_common_examples(propose("large_task.py", Sample(examples=Path("public.csv").absolute())))
+    common = read_common_examples(propose("large_task.py", Sample(examples=Path("public.csv").absolute()), "from-data"))
 
     assert np.bincount(common.examples.labels).tolist() == [10, 10]
     assert common.shares.tolist() == [0.75, 0.25]
 
 
-def test_invalid_examples_that_do_not_fit_into_a_proposal(caplog):
+def test_invalid_examples_that_do_not_fit_into_a_proposal():
     Path("wide_task.py").write_text(
         f"{EXAMPLE}\nwide = Examples(np.random.rand(40, 9000), [0, 1] * 20)\ntask.load = lambda _: Splits(*[wide] * 3)"
     )
     sample = Sample(examples=Path("public.csv").absolute())
     with pytest.raises(UsageError, match="a proposal has room for"):
         propose("wide_task.py", sample, "from-data")
-    assert not propose("wide_task.py", sample).common_examples
-    assert "The study has no common examples. The common examples take" in caplog.text
 
 
 def test_standing_consent_covers_only_common_examples_that_a_steward_has_approved():
