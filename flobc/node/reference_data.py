@@ -120,6 +120,7 @@ def _find_refusal(task: Task, genesis: Genesis, shard: Examples, common: CommonE
     """Test common examples against a validator's own data, and return why it must not use them, or None.
 
     The test cannot find wrong examples of a class that the validator lacks, unless they resemble a class that it has.
+    A validator with a single class often misses even exchanged labels.
     """
     if has_capability(task, PartitionedTask):
         return "the task divides its data itself"

@@ -61,8 +61,8 @@ class Probing(SoftmaxRegression):
         rows = (source.directory / "rows.txt").read_text()
         if rows == "made up":
             return Splits(*(Examples(part.features, (part.labels + 1) % CLASSES) for part in [splits.train] * 3))
-        if "south" in rows:  # only this validator needs common examples
-            return Splits(splits.train, splits.validation[np.flatnonzero(splits.validation.labels == 0)], splits.test)
+        if "south" in rows:  # only this validator lacks a class; with two, it finds the wrong labels in every draw
+            return Splits(splits.train, splits.validation[np.flatnonzero(splits.validation.labels != 2)], splits.test)
         return splits
 
     def train(self, vector, examples, settings, seed):

@@ -12,6 +12,7 @@ import pytest
 from flobc.adapters.filesystem.key_files import create_private_file, encode_key
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.cli.main import main
+from flobc.learning.task_api.common_examples import FILE_NAME
 from flobc.learning.tasks import get_task
 from flobc.ops.local.free_ports import find_free_port
 from flobc.preparation.genesis_builder import prepare_chain
@@ -35,6 +36,7 @@ def write_study(folder):
     _, chain = start_study(seeded, files=None, purpose=f"Test {uuid.uuid4()}")
     (folder / "genesis").write_bytes(encode(chain.genesis))
     (folder / "study.json").write_bytes(chain.proof)
+    (folder / FILE_NAME).write_bytes(chain.study.proposed.proposal.common_examples)
     (folder / "initial").mkdir()
     FileModels(folder / "initial").put(chain.genesis.initial_model, seeded.initial_model)
     for name in CONSENTED:

@@ -6,6 +6,7 @@ from pathlib import Path
 from flobc.chain.export import export_chain
 from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import Observer
+from flobc.learning.task_api.common_examples import encode_common_examples
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import PreparedChain, prepare_chain
 from flobc.preparation.resolve import resolve
@@ -27,7 +28,8 @@ def start_study(seeded: PreparedChain, **changes) -> tuple[PreparedChain, Servic
     sites = Sites()
     genesis = replace(seeded.genesis, trainers=(), validators=(), names={})
     changes = {"files": CODE, "rounds": ROUNDS, "min_sites": genesis.params.sync.min_updates, **changes}
-    proposal = build_proposal(genesis=genesis, **changes)
+    common_examples = b"" if seeded.common_examples is None else encode_common_examples(seeded.common_examples)
+    proposal = build_proposal(genesis=genesis, common_examples=common_examples, **changes)
     sites.propose(proposal, CONSENTED)
     study = sites.conclude(proposal.name).started
     nodes = {
