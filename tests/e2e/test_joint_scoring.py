@@ -5,9 +5,9 @@ Simulating a simulation includes verifying its chain.
 
 from __future__ import annotations
 
-import statistics
 from collections import Counter
 from dataclasses import replace
+from itertools import pairwise
 from pathlib import Path
 
 import numpy as np
@@ -27,6 +27,7 @@ from flobc.numerics.codecs.chunking import decode_update
 from flobc.numerics.codecs.sparsification import SparseCodec
 from flobc.protocol.blocks import Backstop, Block
 from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
+from flobc.protocol.messages import Treatment
 from flobc.research.attacks.byzantine_validators import VALIDATOR_ATTACKS
 from tests.support.embedded import Simulation, build_settings
 from tests.support.programs import describe_missing
@@ -150,22 +151,43 @@ def test_a_large_shard_gives_a_sample_for_the_reference() -> None:
     assert seen[0] != seen[1]
 
 
-@pytest.mark.parametrize("scheme", SCHEMES)
-@pytest.mark.slow
-def test_late_updates_are_used_and_only_an_attacker_loses_weight(tmp_path: Path, scheme: str) -> None:
-    """JOINT-1, JOINT-9, SYNC-13."""
-    blocks = simulate_blocks(
-        tmp_path,
+def simulate_late_updates(directory: Path, scheme: str, training: str = "{}") -> list[Block]:
+    """Eight trainers of different speeds, of which the last one flips its updates."""
+    return simulate_blocks(
+        directory,
         f"run: {{trainers: 8, validators: 4, rounds: 6, sync: {scheme}, round_timeout: 3s}}\n"
+        f"training: {training}\n"
         "speeds: {training: {uniform: {from: 1s, to: 4s}}}\n"
         "attacks: {trainers: ['sign_flip:factor=4@0.125']}",
     )
+
+
+@pytest.mark.parametrize("scheme", SCHEMES)
+@pytest.mark.slow
+def test_late_updates_are_used_and_only_an_attacker_loses_weight(tmp_path: Path, scheme: str) -> None:
+    """JOINT-1, JOINT-9, SYNC-13: the model learns slowly, so it does not fit yet when the attacker first arrives."""
+    blocks = simulate_late_updates(tmp_path, scheme, "{learning_rate: 0.01}")
     assert all(block.body.passes for block in blocks)
     assert any(item.staleness for block in blocks for item in block.accepted) == (scheme != "bsp")
-    assert {item.trainer for block in blocks for item in block.rejected} <= list_trainers(7)
+    assert {item.trainer for block in blocks for item in block.rejected} == list_trainers(7)
     shares = sum_shares(blocks)
-    assert 4 * shares.pop(*list_trainers(7)) < statistics.median(shares.values())
+    assert shares.pop(*list_trainers(7)) == 0 < min(shares.values())
     assert blocks[-1].header.loss < blocks[0].header.loss / 2
+
+
+@pytest.mark.parametrize("scheme", ["bsp", "bap"])
+@pytest.mark.slow
+def test_an_attacker_that_first_arrives_once_the_model_fits_is_only_shortened(tmp_path: Path, scheme: str) -> None:
+    """JOINT-7, AGG-W10: its harm is within the tolerance for honest updates, and the loss still falls in each round."""
+    blocks = simulate_late_updates(tmp_path, scheme)
+    assert list_trainers(7).isdisjoint(item.trainer for item in blocks[0].body.decisions)
+    assert blocks[1].header.loss < blocks[0].header.loss / 20
+    assert not any(block.rejected for block in blocks)
+
+    attacks = [item for block in blocks for item in block.accepted if item.trainer in list_trainers(7)]
+    assert attacks[0].score < 0
+    assert {item.treatment for item in attacks} == {Treatment.SHORTENED}
+    assert all(later.header.loss < 0.7 * earlier.header.loss for earlier, later in pairwise(blocks))
 
 
 @pytest.mark.parametrize("attack", VALIDATOR_ATTACKS)

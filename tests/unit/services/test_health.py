@@ -16,6 +16,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
+from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.adapters.prometheus import Metrics
@@ -309,7 +310,9 @@ def score_alone(
     """The processes of a chain's only validator, its first duty, and the causes that they report."""
     prepared = prepare_chain(make_settings(task=task, trainers=2, validators=1), get_task(task))
     FileModels(directory / "models").put(prepared.genesis.initial_model, prepared.initial_model)
-    settings = ValidatorSettings(genesis=directory, data=directory, kafka="nowhere:1", key=directory, index=0, shards=1)
+    key = directory / "validator.key"
+    create_key_file(key)
+    settings = ValidatorSettings(genesis=directory, data=directory, kafka="nowhere:1", key=key, index=0, shards=1)
     causes: list[str | None] = []
     processes = ScoringProcesses(settings, prepared.genesis, metrics, on_nonfinite_loss=causes.append)
     try:
