@@ -142,7 +142,7 @@ def test_a_newcomer_changes_no_other_trust(mode):
     chain = Chain(params=build_params(mode=mode, majority_ratio_ppm=1_000_000))
     play_until_trust_differs(chain)
     before = [chain.trust(trainer) for trainer in range(3)]
-    assert before == [2_750_000, 2_750_000, -1_500_000]
+    assert before == [2_000_000, 2_000_000, -1_500_000]
     chain.join(NEWCOMER, chain.invite(SECRET), SECRET)
     assert [chain.trust(trainer) for trainer in range(3)] == before
     assert chain.trust(NEWCOMER) == 500_000

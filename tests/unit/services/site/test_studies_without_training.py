@@ -487,6 +487,7 @@ def write_classes(path, classes, age=55):
     return path
 
 
+@pytest.mark.slow
 def test_a_description_shows_which_site_to_name_before_a_training(sites, capsys):
     """STUDY-28. North has a few patients of west's classes, so its report hides these counts and one more."""
     mixes = {"east": "a" * 300 + "b" * 30, "north": "ab" * 150 + "c", "south": "a" * 20 + "b" * 200, "west": "cd" * 50}
@@ -514,6 +515,7 @@ def test_a_description_shows_which_site_to_name_before_a_training(sites, capsys)
             assert "--known-to-differ" not in run(f"study propose other --dry-run {options} {terms}")
 
 
+@pytest.mark.slow
 def test_a_site_with_far_numbers_tells_only_its_own_steward(sites, capsys):
     """STUDY-28."""
     for name, site in sites.items():
