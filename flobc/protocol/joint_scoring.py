@@ -33,7 +33,7 @@ LOSS_UNIT_BITS = 149
 """Each finite binary32 is a whole multiple of 2^-149. This is the unit of all losses in this module."""
 _LARGEST = float.fromhex("0x1.fffffep127")
 
-MAX_EVIDENCE = 3 * PPM
+MAX_GAIN = 3 * PPM
 """Limit for the size of a validator's gain, so that one outlier does not take a reserve of trust.
 
 It is the same for both signs. Otherwise scores that are mostly noise, as with privacy, would drain the reserve.
@@ -219,10 +219,10 @@ def compute_evidence(
 
 
 def _compute_gains(effects: Effects, noise: int) -> list[int]:
-    """Return one validator's gain of each update, in 1e-6 and within +-``MAX_EVIDENCE`` (JOINT-7)."""
+    """Return one validator's gain of each update, in 1e-6 and within +-``MAX_GAIN`` (JOINT-7)."""
     unit = max(1, effects.usual_size + noise)
     gains = ((effect + effects.shared_harm) * PPM // unit for effect in effects.values)
-    return [max(-MAX_EVIDENCE, min(gain, MAX_EVIDENCE)) for gain in gains]
+    return [max(-MAX_GAIN, min(gain, MAX_GAIN)) for gain in gains]
 
 
 def _measure_disagreement(

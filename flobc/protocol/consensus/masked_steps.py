@@ -91,10 +91,10 @@ def _lowers_total_loss(state: ChainState, finished_pass: ScoringPass) -> bool:
     return total_change <= 0 and objections <= num_doubted and approvals > num_doubted
 
 
-def end_masked_round(core: CoreState, last_pass: ScoringPass) -> CoreState:
+def end_masked_round(core: CoreState, last_pass: ScoringPass, *, is_refused: bool) -> CoreState:
     """Return the core state with each validator's lowest loss so far, and with the next round's backoff (MASK-14).
 
-    ``last_pass`` ends a round with masked updates. The backoff says how far a step is shortened.
+    ``last_pass`` ends a round with masked updates. If its model ``is_refused``, the block takes no step.
     """
     lowest_losses = dict(core.lowest_losses)
     for key, measurement in last_pass.measurements.items():
@@ -102,5 +102,5 @@ def end_masked_round(core: CoreState, last_pass: ScoringPass) -> CoreState:
 
     # A short step gets no ceiling, so it could never learn one site's own classes. After a round without a step, the
     # next one therefore starts again with the plain step (backoff 1).
-    backoff = 1 if last_pass.backstop is Backstop.NO_STEP else core.backoff
+    backoff = 1 if is_refused else core.backoff
     return replace(core, lowest_losses=dict(sorted(lowest_losses.items())), backoff=backoff)

@@ -61,9 +61,9 @@ from flobc.protocol.consensus.state import (
 from flobc.protocol.consensus.state_proofs import StateTree
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.consensus.trainer_sampling import Selection, draw_next_sample
-from flobc.protocol.consensus.trust_credit import credit_round, find_evidence
+from flobc.protocol.consensus.trust_credit import credit_round
 from flobc.protocol.consensus.unmasking import can_open, leave_masked, start_unmasking
-from flobc.protocol.consensus.update_weights import clip, find_noise_norm, hold_back, weigh
+from flobc.protocol.consensus.update_weights import clip, hold_back, raise_noise_norm, weigh
 from flobc.protocol.context import Lazy
 from flobc.protocol.encoding import compute_digest, replace_fields
 from flobc.protocol.genesis import SCORE_ONE
@@ -107,6 +107,7 @@ def _end_open_phase(state: ChainState, closing: Closing) -> ChainState:
     """Fix the round's updates. Then start the scoring phase, or close the round at once if it needs none."""
     body = _decide_updates(state)
     state = update_statuses(state, closing, body.decisions)
+    state = raise_noise_norm(state, body)
 
     if state.core.cohort is not None:  # secure aggregation: the sum of the masked updates must be opened first
         scoring = start_unmasking(state, state.core.cohort, body, closing)
@@ -138,7 +139,7 @@ def _end_scoring_if_due(state: ChainState, scoring: ScoringRound) -> ChainState:
         state,
         final_scoring.closing,
         final_scoring.body,
-        find_evidence(state, final_scoring),
+        final_scoring.evidence,
         final_scoring.current.backstop,
     )
 
@@ -391,7 +392,6 @@ def _open_next_round(state: ChainState, core: CoreState, body: Body) -> CoreStat
         pending=pending,
         known=_update_known(state, body.decisions),
         norm_bounds=_update_norm_bounds(state, body),
-        noise_norm=find_noise_norm(state, body),
         base_models=_update_base_models(state, trainers),
         reports={},
         timeouts=(),

@@ -12,13 +12,14 @@ missing validators are *absent*. No pass waits for them until they write again.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Backstop, Body, Closing, CountedVote, CountedVotes, Reason, ScoringPass
 from flobc.protocol.consensus.masked_steps import end_masked_round, is_masked_step_refused
 from flobc.protocol.consensus.state import ChainState, ScoringRound
-from flobc.protocol.consensus.trust_credit import credit_round, judge_updates, raise_noise_level
+from flobc.protocol.consensus.trust_credit import credit_round, get_plugin_evidence, judge_updates
 from flobc.protocol.consensus.update_weights import clip, hold_back, set_decisions, weigh
 from flobc.protocol.encoding import compute_digest, replace_fields
 from flobc.protocol.joint_scoring import (
@@ -186,7 +187,8 @@ def end_pass_if_due(state: ChainState, scoring: ScoringRound) -> tuple[ChainStat
     # With a plug-in score, the model follows from the scores, so no validator has measured it. The block therefore
     # keeps the scores, but lists no pass (JOINT-11).
     body = _record_scores(state, replace(scoring.body, passes=(scoring.current,)))
-    return replace(state, scoring=replace(scoring, body=replace(body, passes=()))), True
+    final_scoring = replace(scoring, body=replace(body, passes=()), evidence=get_plugin_evidence(body))
+    return replace(state, scoring=final_scoring), True
 
 
 def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, bool]:
@@ -205,8 +207,9 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
     is_masked = state.core.cohort is not None
 
     if scoring.number == 0 and not is_masked:
-        state = raise_noise_level(state, scoring.updates, finished_pass)
-        reweighed_updates = _weigh_again(state, scoring.updates, finished_pass)
+        state, evidence = judge_updates(state, scoring.updates, finished_pass)
+        scoring = replace(scoring, evidence=evidence)
+        reweighed_updates = _weigh_again(state, scoring.updates, evidence)
         if reweighed_updates is not None:
             return _start_next_pass(state, replace(scoring, updates=reweighed_updates), passes), False
 
@@ -230,7 +233,7 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
     elif not has_risen(state.params.scoring, judged_pass.measurements, count_doubted(len(state.validators))):
         state = _set_backoff(state, max(state.core.backoff - 1, 0))
 
-    core = end_masked_round(state.core, _prefer_filled_losses(finished_pass)) if is_masked else state.core
+    core = end_masked_round(state.core, judged_pass, is_refused=is_refused) if is_masked else state.core
     final_scoring = replace(scoring, body=body, current=finished_pass)
     return replace(state, core=replace(core, recent_losses=recent_losses), scoring=final_scoring), True
 
@@ -240,7 +243,7 @@ def _start_next_pass(state: ChainState, scoring: ScoringRound, passes: tuple[Sco
     return replace(state, scoring=replace(scoring, body=planned_body, current=next_pass, timeouts=()))
 
 
-def _weigh_again(state: ChainState, updates: Body, first_pass: ScoringPass) -> Body | None:
+def _weigh_again(state: ChainState, updates: Body, evidence: Mapping[int, int]) -> Body | None:
     """Return the updates with the weights that the first pass's evidence leaves them (JOINT-2).
 
     Return None if no weight falls below its half, because such a change is not worth another pass.
@@ -250,7 +253,7 @@ def _weigh_again(state: ChainState, updates: Body, first_pass: ScoringPass) -> B
 
     # Trust only falls within a round. A trainer that gains some would get a weight that no validator has tried.
     trust = state.core.trust
-    credited_entries = credit_round(state, updates, judge_updates(state, updates, first_pass)).entries
+    credited_entries = credit_round(state, updates, evidence).entries
     entries = dict(trust.entries)
     for key in {decision.trainer for decision in updates.decisions}:
         entries[key] = replace(entries[key], trust=min(entries[key].trust, credited_entries[key].trust))

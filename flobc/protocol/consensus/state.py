@@ -20,7 +20,7 @@ from __future__ import annotations
 import dataclasses
 import functools
 import hashlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError, VerificationError
@@ -309,6 +309,8 @@ class ScoringRound:
         current: The pass that validators are assessing.
         timeouts: The validators that no longer wait for missing assessments.
         masked: While this is set, the sum of the updates is not open, and the first pass has not begun.
+        evidence: What the first pass says about each scored update's trainer, in 1e-6 and by the index of its decision
+            (JOINT-7). It is empty until this pass has ended.
     """
 
     height: int
@@ -319,6 +321,7 @@ class ScoringRound:
     current: ScoringPass
     timeouts: tuple[bytes, ...] = ()
     masked: MaskedList | None = None
+    evidence: Mapping[int, int] = dataclasses.field(default_factory=dict)
 
     @property
     def number(self) -> int:

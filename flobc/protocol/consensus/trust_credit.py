@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from flobc.protocol.blocks import FACTOR_ONE, Body, ScoringPass
 from flobc.protocol.consensus.rule_inputs import describe_judged, describe_trainers
-from flobc.protocol.consensus.state import ChainState, ScoringRound, get_active_trainers
-from flobc.protocol.consensus.update_weights import find_noise_norm, select_established
+from flobc.protocol.consensus.state import ChainState, get_active_trainers
+from flobc.protocol.consensus.update_weights import select_established
 from flobc.protocol.context import Lazy, Update
 from flobc.protocol.encoding import replace_fields
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import (
-    MAX_EVIDENCE,
+    MAX_GAIN,
     NOISE_SHARE_PPM,
     Effects,
     compute_effects,
@@ -29,62 +29,53 @@ from flobc.protocol.trust import TrustState
 from flobc.protocol.trust_policies import credit
 
 
-def find_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
-    """Return the evidence of a finished scoring phase in 1e-6, by the index of each scored update's decision.
+def judge_updates(state: ChainState, updates: Body, first_pass: ScoringPass) -> tuple[ChainState, dict[int, int]]:
+    """Judge a round's updates by its first pass, which alone has tried all that began the round with a weight.
 
-    It comes from the first pass, which alone has tried all updates that began the round with a weight. With a plug-in
-    score, it is that score, limited to +-``MAX_EVIDENCE`` (JOINT-11).
+    Returns:
+        The state with the noise level that this round leaves (JOINT-6), and the evidence in 1e-6 by the index of each
+        scored update's decision (JOINT-7).
     """
-    body = scoring.body
-    if state.params.scoring.is_plugin:
-        return {index: max(-MAX_EVIDENCE, min(body.decisions[index].score, MAX_EVIDENCE)) for index in body.scored}
-    return judge_updates(state, scoring.updates, body.passes[0]) if body.scored else {}
-
-
-def judge_updates(state: ChainState, updates: Body, first_pass: ScoringPass) -> dict[int, int]:
-    """Return the evidence that a round's first pass gives in 1e-6, by the index of the decision (JOINT-7)."""
     trainers = [updates.decisions[index].trainer for index in updates.scored]
     established_trainers = select_established(state, set(trainers))
-    progress = [compute_progress(measurement) for measurement in first_pass.measurements.values()]
+    is_established = [trainer in established_trainers for trainer in trainers]
+    num_active = len(select_established(state, {*trainers, *get_active_trainers(state)}))
+
+    lengths = [_compute_length(updates, index) for index in updates.scored]
+    measurements = first_pass.measurements.values()
+    effects = [compute_effects(measurement.scores, lengths, is_established, num_active) for measurement in measurements]
+    state = _raise_noise_level(state, effects)
 
     evidence = compute_evidence(
-        _list_effects(state, updates, first_pass),
+        effects,
         noise=state.core.noise_level,
-        progress=compute_lower_median(progress),
+        progress=compute_lower_median([compute_progress(measurement) for measurement in measurements]),
         trust=[state.core.trust.entries[trainer].trust for trainer in trainers],
-        is_established=[trainer in established_trainers for trainer in trainers],
+        is_established=is_established,
         doubted=count_doubted(len(state.validators)),
     )
-    return dict(zip(updates.scored, evidence, strict=True))
+    return state, dict(zip(updates.scored, evidence, strict=True))
 
 
-def raise_noise_level(state: ChainState, updates: Body, first_pass: ScoringPass) -> ChainState:
-    """Return the state with the noise level of this round, if that is the highest so far (JOINT-6)."""
-    noise_level = compute_usual_effect(_list_effects(state, updates, first_pass)) * NOISE_SHARE_PPM // PPM
+def _compute_length(updates: Body, index: int) -> int:
+    """Return the norm of the update at ``index`` after its discount and its clip."""
+    decision = updates.decisions[index]
+    return updates.headers[index].norm * decision.discount * decision.clip // FACTOR_ONE**2
+
+
+def _raise_noise_level(state: ChainState, effects: Sequence[Effects]) -> ChainState:
+    """Return the state with the noise level of these effects, if that is the highest so far (JOINT-6)."""
+    noise_level = compute_usual_effect(effects) * NOISE_SHARE_PPM // PPM
 
     # Under ``ssp`` and ``bap``, a round may have only attackers' updates. They must not make all later harm noise, so
     # the level is at most the effect of a vanished update with the highest score.
-    noise_level = min(noise_level, find_noise_norm(state, updates) * SCORE_ONE)
+    noise_level = min(noise_level, state.core.noise_norm * SCORE_ONE)
     return replace(state, core=replace(state.core, noise_level=max(state.core.noise_level, noise_level)))
 
 
-def _list_effects(state: ChainState, updates: Body, first_pass: ScoringPass) -> list[Effects]:
-    """Return the effects of the scored updates for each validator, in 1e-6 of the unit of norms."""
-    decisions = [updates.decisions[index] for index in updates.scored]
-    lengths = [
-        updates.headers[index].norm * decision.discount * decision.clip // FACTOR_ONE**2
-        for index, decision in zip(updates.scored, decisions, strict=True)
-    ]
-
-    trainers = {decision.trainer for decision in decisions}
-    established_trainers = select_established(state, trainers)
-    is_established = [decision.trainer in established_trainers for decision in decisions]
-    num_active = len(select_established(state, trainers.union(get_active_trainers(state))))
-
-    return [
-        compute_effects(measurement.scores, lengths, is_established, num_active)
-        for measurement in first_pass.measurements.values()
-    ]
+def get_plugin_evidence(body: Body) -> dict[int, int]:
+    """Return the scores of a plug-in as evidence in 1e-6, by the index of each scored update's decision (JOINT-11)."""
+    return {index: max(-MAX_GAIN, min(body.decisions[index].score, MAX_GAIN)) for index in body.scored}
 
 
 def credit_round(state: ChainState, body: Body, evidence: Mapping[int, int]) -> TrustState:

@@ -75,14 +75,16 @@ def _compute_median_norm(state: ChainState, norms: Mapping[bytes, int]) -> int:
     return compute_lower_median([norms[key] for key in select_established(state, set(norms))] or [0])
 
 
-def find_noise_norm(state: ChainState, body: Body) -> int:
-    """Return a share of the largest median norm of any round up to this one, in 2^-24 (AGG-W10)."""
+def raise_noise_norm(state: ChainState, body: Body) -> ChainState:
+    """Return the state whose noise norm is a share of the largest median norm of any round up to this one (AGG-W10)."""
     # This value lasts, so neither the first trainers to arrive nor one round's sample may choose it. All trainers count
     # that have ever sent an update, and with 0 those that are still expected to.
     entries = state.core.trainers.items()
     trainers = [key for key, entry in entries if entry.last_norm is not None or is_available(state.params, entry)]
     norms = {key: norm or 0 for key, norm in _list_norms(state, body, trainers).items()}
-    return max(state.core.noise_norm, _compute_median_norm(state, norms) * NOISE_SHARE_PPM // PPM)
+
+    noise_norm = _compute_median_norm(state, norms) * NOISE_SHARE_PPM // PPM
+    return replace(state, core=replace(state.core, noise_norm=max(state.core.noise_norm, noise_norm)))
 
 
 def clip(state: ChainState, body: Body) -> Body:

@@ -22,7 +22,7 @@ from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.ballots import pack_votes, unpack_votes
 from flobc.protocol.consensus.state import ChainState, ClosedRound
 from flobc.protocol.identity import Identity
-from flobc.protocol.joint_scoring import MAX_EVIDENCE, encode_loss
+from flobc.protocol.joint_scoring import MAX_GAIN, encode_loss
 from flobc.protocol.messages import (
     Assessment,
     Ballot,
@@ -386,7 +386,7 @@ class AdaptiveCollusion(Collusion):
         victims = honest_trainers[: (len(entries) - 1) // 2]
 
         # The victims' scores set the usual size. At a third of the highest, the attackers get the largest gain.
-        blame = highest * PPM // MAX_EVIDENCE // validator.score_step * validator.score_step
+        blame = highest * PPM // MAX_GAIN // validator.score_step * validator.score_step
         return -blame if header.trainer in victims else 0
 
     def falsify_model(self, measured: Measurement) -> Measurement:

@@ -10,7 +10,6 @@ from flobc.protocol.blocks import Closing
 from flobc.protocol.consensus.state import get_active_trainers
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.consensus.trainer_sampling import draw_sample
-from flobc.protocol.consensus.update_weights import find_noise_norm
 from flobc.protocol.roles.trainer import TrainerRole, get_duties
 from flobc.protocol.trust import WEIGHT_ONE
 from tests.support.dialogue import Chain, build_joint_params, build_params, digest, identity
@@ -114,4 +113,4 @@ def test_one_sample_does_not_choose_the_noise_norm() -> None:
     chain = build_chain()
     chain.fix_updates(*(chain.update(at, norm=10**9) for at in list_drawn(chain)))
     assert chain.state.scoring is not None
-    assert find_noise_norm(chain.state, chain.state.scoring.updates) == 0
+    assert chain.state.core.noise_norm == 0
