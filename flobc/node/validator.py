@@ -32,12 +32,13 @@ from flobc.ports.telemetry import mark
 from flobc.protocol.consensus.ballots import MAX_LIST_LENGTH
 from flobc.protocol.consensus.cohorts import is_new_key
 from flobc.protocol.consensus.erasure import get_settled_before, is_forgotten
-from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.consensus.state import ChainState, ClosedRound
 from flobc.protocol.identity import Identity
 from flobc.protocol.masking import derive_masking_key
 from flobc.protocol.messages import (
     Announcement,
     Endorsement,
+    Forgotten,
     MaskingKey,
     Measurement,
     Presence,
@@ -47,6 +48,7 @@ from flobc.protocol.messages import (
     Seal,
     SeedShares,
     Signed,
+    Timeout,
     UpdateHeader,
     Vote,
     VoteBatch,
@@ -235,10 +237,7 @@ class ValidatorNode:
         elif isinstance(duty, Aggregate):
             self._start_aggregation(duty)
         elif isinstance(duty, ForgetUpdates):
-            # All requests share one key, so only one job runs at a time. Each job reads all secrets and payloads.
-            self._start(
-                ("forget",), work=self._forget_updates, duration_ms=0, done=lambda _: self._on_forgotten(duty.number)
-            )
+            self._start_forgetting(duty)
         elif isinstance(duty, RunTimer):
             self._run_timer(duty)
         return False
@@ -254,10 +253,10 @@ class ValidatorNode:
     def _start_assessment(self, duty: Assess) -> None:
         scoring = duty.scoring
         self._start(
-            ("assess", scoring.height, scoring.number),
+            ("assess", scoring.height, scoring.subject),
             work=lambda: self._scorer.assess(duty),
             duration_ms=self._durations.score_ms * ASSESSMENT_EVALUATIONS,
-            done=functools.partial(self._on_measurement, scoring.height, scoring.number),
+            done=functools.partial(self._on_measurement, scoring.subject),
         )
 
     def _start_aggregation(self, duty: Aggregate) -> None:
@@ -267,7 +266,16 @@ class ValidatorNode:
             ("aggregate", closed.height),
             work=lambda: self._scorer.aggregate(closed, parent),
             duration_ms=self._durations.compute_aggregate_ms(len(closed.body.decisions), len(self._state.validators)),
-            done=functools.partial(self._on_result, closed.height),
+            done=functools.partial(self._on_result, closed),
+        )
+
+    def _start_forgetting(self, duty: ForgetUpdates) -> None:
+        # All requests share one key, so only one job runs at a time. Each job reads all secrets and payloads.
+        self._start(
+            ("forget",),
+            work=functools.partial(self._forget_updates, self._state),
+            duration_ms=0,
+            done=lambda _: self._on_forgotten(duty.confirmation),
         )
 
     def _score(self, duties: Iterator[ScoreUpdate]) -> None:
@@ -351,19 +359,21 @@ class ValidatorNode:
 
     def _run_timer(self, duty: RunTimer) -> None:
         """Start the timer for one step of a round, unless it is running, and tell the role when it expires."""
-        key = ("timer", duty.height, duty.step)
+        timeout = duty.timeout
+        key = ("timer", timeout)
         if key in self._busy_keys:
             return
         self._busy_keys.add(key)
 
         # Shortly before the deadline of the current step, ``_plan_votes`` sends all votes without waiting.
-        if duty.step == self._state.core.step:
+        if isinstance(timeout, Timeout) and timeout.step == self._state.core.step:
             margin_ms = min(self._follower.vote_delay_ms or 0, duty.duration_ms // 10)
-            self._closing = _ClosingPhase(duty.height, duty.step, self._clock.now_ms + duty.duration_ms - margin_ms)
+            from_ms = self._clock.now_ms + duty.duration_ms - margin_ms
+            self._closing = _ClosingPhase(timeout.height, timeout.step, from_ms)
 
         def expire() -> None:
             self._busy_keys.discard(key)
-            self._role = rules.on_timer_expired(self._role, duty.height, duty.step)
+            self._role = rules.on_timer_expired(self._role, timeout)
 
         self._clock.call_later(duty.duration_ms, expire)
 
@@ -391,8 +401,8 @@ class ValidatorNode:
         self._busy_keys.discard(key)
         self.wake()  # votes may have waited for this job
 
-    def _on_measurement(self, height: int, number: int, measurement: Measurement) -> None:
-        self._role = rules.on_assessed(self._role, height, number, measurement)
+    def _on_measurement(self, subject: bytes, measurement: Measurement) -> None:
+        self._role = rules.on_assessed(self._role, self._state, subject, measurement)
 
     def _open_boxes(self, duty: OpenBoxes) -> SeedShares:
         """Decrypt this validator's shares of the trainers' masks, for secure aggregation. A worker thread runs this.
@@ -411,9 +421,9 @@ class ValidatorNode:
     def _on_shares(self, shares: SeedShares) -> None:
         self._set_masking(replace(self._role.masking, shares=shares))
 
-    def _on_result(self, height: int, result: RoundResult) -> None:
-        mark("aggregated", height)
-        self._role = rules.on_aggregated(self._role, height, result)
+    def _on_result(self, closed: ClosedRound, result: RoundResult) -> None:
+        mark("aggregated", closed.height)
+        self._role = rules.on_aggregated(self._role, closed, result)
 
     def _publish(self, message: Record) -> bool:
         """Sign and publish a record, and return whether that changed the chain's state at once.
@@ -545,9 +555,8 @@ class ValidatorNode:
         self._role = rules.on_reading_key(self._role, key)
         return key
 
-    def _forget_updates(self) -> None:
+    def _forget_updates(self, state: ChainState) -> None:
         """Carry out the requests to forget updates, as far as no block can use these updates any more."""
-        state = self._state
         reading_stores = self._reading
         if reading_stores is None:
             return
@@ -561,8 +570,8 @@ class ValidatorNode:
         except OSError as error:
             raise TransientError(f"Cannot forget updates ({error}); trying again.", RETRY_MS / 1000) from error
 
-    def _on_forgotten(self, number: int) -> None:
-        self._role = rules.on_forgotten(self._role, number)
+    def _on_forgotten(self, confirmation: Forgotten) -> None:
+        self._role = rules.on_forgotten(self._role, confirmation)
 
     def _drop_old_keys(self, oldest_needed_number: int) -> None:
         """Delete the private reading keys below ``oldest_needed_number`` on a worker, unless that has begun already."""

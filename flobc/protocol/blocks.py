@@ -196,7 +196,8 @@ class Header:
         closing: Why the round closed.
         step: How many of the round's timers had expired by then.
         loss: The median of the losses that validators reported for the *parent's* model, in 1e-6 units.
-        metric: The same for the metric that the genesis names (ROUND-18).
+            It is None unless a quorum has reported.
+        metric: The same for the metric that the genesis names, from the same validators (ROUND-18).
         backstop: Whether the block takes a shorter step than usual (JOINT-9).
         passes_root: The Merkle root of the passes of joint scoring.
         summary: The digest with which a trainer checks its own part of the state (CHAIN-47).

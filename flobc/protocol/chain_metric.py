@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import dataclass
 
 from flobc.errors import UsageError
@@ -55,17 +54,3 @@ def validate_metric(metric: ChainMetric | None) -> None:
 def read_metric(stated: int) -> int | None:
     """Return the metric of a report in 1e-6 units, or None if it states none."""
     return None if stated == NO_METRIC else stated
-
-
-def combine_metric(metric: ChainMetric | None, reported: Iterable[int], faulty: int) -> int | None:
-    """Return the median of the validators' reported metrics, or None if there are too few values (ROUND-18).
-
-    Up to ``faulty`` validators may lie, and among few values they could be the majority. So the result is never better
-    than what more than ``faulty`` reports reach. It is also None if the chain has no ``metric``.
-    """
-    values = [value for value in reported if value != NO_METRIC]
-    if metric is None or len(values) <= faulty:
-        return None
-
-    best_first = sorted(values, reverse=metric.higher_is_better is not False)
-    return best_first[max(len(values) // 2, faulty)]

@@ -18,7 +18,6 @@ from flobc.protocol.configuration import Plan
 from flobc.protocol.encoding import (
     I32,
     I64,
-    U8,
     U16,
     U32,
     U64,
@@ -239,13 +238,28 @@ class VoteBatch(Signed):
 
 @dataclasses.dataclass(frozen=True)
 class Timeout(Signed):
-    """The validator's timer for ``step`` of the round that makes block ``height`` has expired (SYNC)."""
+    """The validator's timer for ``step`` of the open round that makes block ``height`` has expired (ROUND-17)."""
 
     SENDER = "validator"
     chain: Digest
     validator: Key
     height: U64
     step: U32
+    signature: Signature = NO_SIGNATURE
+
+
+@dataclasses.dataclass(frozen=True)
+class ScoringTimeout(Signed):
+    """The validator no longer waits for the assessments of a pass, or for the seeds of a list (JOINT-5, MASK-11).
+
+    ``subject`` is the digest of that pass or list, in the round that makes block ``height``.
+    """
+
+    SENDER = "validator"
+    chain: Digest
+    validator: Key
+    height: U64
+    subject: Digest
     signature: Signature = NO_SIGNATURE
 
 
@@ -278,14 +292,19 @@ class Measurement:
 
 @dataclasses.dataclass(frozen=True)
 class Assessment(Signed):
-    """A validator's measurement for pass ``number``, from 0, of the round that makes block ``height`` (JOINT-4)."""
+    """A validator's measurement for one pass of the round that makes block ``height`` (JOINT-4).
+
+    ``subject`` is the digest of all that was measured, so the scores fit no other updates, order or model. ``report``
+    is there if the log lacked it.
+    """
 
     SENDER = "validator"
     chain: Digest
     validator: Key
     height: U64
-    number: U8
+    subject: Digest
     measurement: Measurement
+    report: BaseReport | None = None
     signature: Signature = NO_SIGNATURE
 
 
@@ -468,12 +487,16 @@ class Forget(Signed):
 
 @dataclasses.dataclass(frozen=True)
 class Forgotten(Signed):
-    """The validator has carried out all requests to forget updates up to ``number`` (PRIV-10)."""
+    """The validator has carried out all requests to forget updates up to ``number`` (PRIV-10).
+
+    ``requests`` is their digest, because another log may give these numbers to other requests.
+    """
 
     SENDER = "validator"
     chain: Digest
     validator: Key
     number: U32
+    requests: Digest
     signature: Signature = NO_SIGNATURE
 
 
@@ -544,6 +567,7 @@ LogRecord = (
     VoteBatch
     | Assessment
     | Timeout
+    | ScoringTimeout
     | Ready
     | Seal
     | Join
@@ -580,6 +604,7 @@ _TYPES: dict[int, type[Any]] = {
     12: Approve,
     13: RecoveryPiece,
     14: Presence,
+    15: ScoringTimeout,
     16: UpdateHeader,
     17: UpdateChunk,
     18: MaskingKey,

@@ -18,7 +18,6 @@ from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import FACTOR_ONE, Block, Header, compute_header_digest
 from flobc.protocol.consensus.ballots import pack_votes, unpack_votes
 from flobc.protocol.consensus.joins_and_equivocation import build_evidence
-from flobc.protocol.consensus.scoring_phase import get_timer_step
 from flobc.protocol.consensus.state import ChainState, ClosedRound, build_initial_state
 from flobc.protocol.consensus.state_machine import apply_record
 from flobc.protocol.encoding import encode
@@ -37,6 +36,7 @@ from flobc.protocol.messages import (
     Ready,
     Record,
     RoundResult,
+    ScoringTimeout,
     Seal,
     Signed,
     Status,
@@ -232,11 +232,12 @@ class Chain:
         signer = self.validators[validator] if isinstance(validator, int) else validator
         core = self.state.core
         height = core.height + 1 if height is None else height
-        if step is None:
-            scoring = self.state.scoring
-            pass_step = None if scoring is None else get_timer_step(self.state, scoring)
-            step = core.step if pass_step is None else pass_step
-        return self.say(Timeout(self.state.chain, signer.public_key, height, step), signer)
+        scoring = self.state.scoring
+        if step is None and scoring is not None:
+            return self.say(ScoringTimeout(self.state.chain, signer.public_key, height, scoring.subject), signer)
+        return self.say(
+            Timeout(self.state.chain, signer.public_key, height, core.step if step is None else step), signer
+        )
 
     def build_assessment(
         self,
@@ -266,7 +267,7 @@ class Chain:
             filled_losses=tuple(map(encode_loss, filled_losses)),
         )
         key = self.validators[validator].public_key
-        return Assessment(self.state.chain, key, scoring.height, scoring.number, measured)
+        return Assessment(self.state.chain, key, scoring.height, scoring.subject, measured)
 
     def assess(
         self,
@@ -351,13 +352,10 @@ class Chain:
     def fix_updates(self, *updates: UpdateHeader, score: int = 0) -> None:
         """These updates (default: one of each trainer) get a quorum of votes, then deadlines end the open round."""
         for update in updates or [self.update(trainer) for trainer in self.trainers]:
-            if self._is_round_open():
+            if self.state.is_open:
                 self.votes(update, *[score] * self.state.quorum)
-        while self._is_round_open():
+        while self.state.is_open:
             self.expire()
-
-    def _is_round_open(self) -> bool:
-        return self.state.closed is None and self.state.scoring is None
 
     def commit(self, model: bytes | None = None, **changes: Any) -> Block:
         """A quorum gets ready with the closed round's model and seals it. ``changes`` alter the result."""

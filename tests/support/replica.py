@@ -89,7 +89,7 @@ class Replica:
     def expire(self) -> bool:
         """Let the running timer, if any, run out."""
         for timer in self.timers:
-            self.role = rules.on_timer_expired(self.role, timer.height, timer.step)
+            self.role = rules.on_timer_expired(self.role, timer.timeout)
         return bool(self.timers)
 
     def _perform(self, duty: Duty) -> None:
@@ -100,7 +100,7 @@ class Replica:
                 vote = rules.build_score_vote(update, self.score(self.index, header), 1)
                 self.role = rules.on_scored(self.role, [vote])
             case Aggregate(closed):
-                self.role = rules.on_aggregated(self.role, closed.height, build_result(closed, compute_model(closed)))
+                self.role = rules.on_aggregated(self.role, closed, build_result(closed, compute_model(closed)))
             case RunTimer():
                 self.timers.append(duty)
             case Publish(message):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from flobc.protocol.consensus.erasure import compute_requests_digest
 from flobc.protocol.messages import Forget, Forgotten, Grant, ReadingKey, UpdateHeader, sign
 from flobc.protocol.roles.reading_key_duties import find_due_number
 from tests.support.dialogue import Chain, build_params, identity
@@ -38,4 +39,5 @@ class SecretiveChain(Chain):
 
     def confirm(self, validator: int, number: int) -> bytes:
         signer = self.validators[validator]
-        return self.say(Forgotten(self.state.chain, signer.public_key, number), signer)
+        requests = compute_requests_digest(self.state.core, number)
+        return self.say(Forgotten(self.state.chain, signer.public_key, number, requests), signer)

@@ -2,8 +2,11 @@
 
 import re
 from pathlib import Path
+from typing import get_args
 
 import pytest
+
+from flobc.protocol.messages import Record
 
 ROOT = Path(__file__).parents[2]
 RULE = r"(?:WIRE|CHAIN|ROUND|JOINT|SYNC|TRUST|AGG|PRIV|MASK|STUDY|RESULTS)-W?\d+"
@@ -48,3 +51,8 @@ def test_every_cited_rule_exists():
     assert {
         (path, rule) for path, text in CITING.items() for rule in re.findall(RULE, text) if rule not in defined
     } == set()
+
+
+def test_the_table_of_records_has_every_kind():
+    page = (ROOT / "spec/RECORDS.md").read_text()
+    assert [kind.__name__ for kind in get_args(Record) if f"\n| {kind.__name__} |" not in page] == []

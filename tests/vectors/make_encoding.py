@@ -41,6 +41,7 @@ from flobc.protocol.messages import (  # noqa: E402
     ReadingKey,
     Ready,
     RecoveryPiece,
+    ScoringTimeout,
     Seal,
     SeedShares,
     Signed,
@@ -62,7 +63,18 @@ from tests.support.reconfiguration import ChangingChain  # noqa: E402
 
 PATH = HERE / "encoding.json"
 LOGGED = (VoteBatch, Assessment, Timeout, Ready, Seal, Join, Evidence, ReadingKey, Forget, Forgotten, Grant)
-RECORDS = (*LOGGED, Approve, RecoveryPiece, Presence, UpdateHeader, UpdateChunk, MaskingKey, Endorsement, SeedShares)
+RECORDS = (
+    *LOGGED,
+    ScoringTimeout,
+    Approve,
+    RecoveryPiece,
+    Presence,
+    UpdateHeader,
+    UpdateChunk,
+    MaskingKey,
+    Endorsement,
+    SeedShares,
+)
 OTHERS = (
     Invitation,
     LockedRound,
@@ -122,7 +134,10 @@ def build_values() -> dict[str, Any]:
     reading_key = ReadingKey(chain.state.chain, chain.validators[0].public_key, 1, identity("reading key").public_key)
     values["reading key"] = sign(reading_key, chain.validators[0])
     values["forget"] = sign(Forget(chain.state.chain, chain.trainers[1].public_key, 7), chain.trainers[1])
-    values["forgotten"] = sign(Forgotten(chain.state.chain, chain.validators[1].public_key, 3), chain.validators[1])
+    forgotten = Forgotten(chain.state.chain, chain.validators[1].public_key, 3, digest("requests"))
+    values["forgotten"] = sign(forgotten, chain.validators[1])
+    scoring_timeout = ScoringTimeout(chain.state.chain, chain.validators[0].public_key, 7, digest("pass"))
+    values["scoring timeout"] = sign(scoring_timeout, chain.validators[0])
     grant = Grant(chain.state.chain, chain.validators[1].public_key, 2, identity("auditor").public_key, 10, 20)
     values["grant"] = sign(grant, chain.validators[1])
     leave = Presence(chain.state.chain, chain.trainers[1].public_key, 7, 2, Status.STOPPED)
@@ -253,7 +268,7 @@ def build_invalid() -> list[dict[str, str]]:
 
     cases = [
         ("invalid_empty", "record", b"", "WIRE-10"),
-        ("invalid_unknown_type", "record", b"\x0f" + timeout[1:], "WIRE-10"),
+        ("invalid_unknown_type", "record", b"\xff" + timeout[1:], "WIRE-10"),
         ("invalid_trailing_byte", "record", timeout + b"\x00", "WIRE-3"),
         ("invalid_truncated_by_one_byte", "record", timeout[:-1], "WIRE-3"),
         ("invalid_type_without_a_body", "record", timeout[:1], "WIRE-3"),

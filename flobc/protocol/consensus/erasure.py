@@ -8,11 +8,13 @@ it cannot grow without limit.
 
 from __future__ import annotations
 
+import hashlib
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.consensus.key_rotation import require_encryption
 from flobc.protocol.consensus.state import ChainState, CoreState, ForgetEntry
+from flobc.protocol.encoding import tagged
 from flobc.protocol.messages import Forget, Forgotten
 from flobc.protocol.sync_schemes import get_oldest_base
 
@@ -46,7 +48,8 @@ def apply_forgotten(state: ChainState, record: Forgotten) -> ChainState:
     """Note that a validator has carried out all requests up to a number (PRIV-10).
 
     Raises:
-        RemoteProtocolError: There is no such request, or the validator has confirmed it before.
+        RemoteProtocolError: There is no such request, the record names other requests than this log has, or the
+            validator has confirmed them before.
     """
     core = state.core
     first_unconfirmed = core.forgotten.get(record.validator, 0) + 1
@@ -55,8 +58,20 @@ def apply_forgotten(state: ChainState, record: Forgotten) -> ChainState:
         raise RemoteProtocolError(
             "PRIV-10", expected=f"a request from {first_unconfirmed} to {newest_request}", actual=str(record.number)
         )
+    if record.requests != compute_requests_digest(core, record.number):
+        raise RemoteProtocolError("PRIV-10", expected="the digest of this log's requests", actual="another")
 
     return replace(state, core=replace(core, forgotten={**core.forgotten, record.validator: record.number}))
+
+
+def compute_requests_digest(core: CoreState, number: int) -> bytes:
+    """Return the digest of the state's requests up to this number: who asked, and for which height (PRIV-10)."""
+    requests = [
+        member + entry.before.to_bytes(8, "big")
+        for member, entry in sorted(core.forgets.items())
+        if entry.number <= number
+    ]
+    return hashlib.sha256(tagged("ForgetRequests", b"".join(requests))).digest()
 
 
 def _get_newest_request(core: CoreState) -> int:

@@ -59,8 +59,7 @@ def is_over(state: ChainState) -> bool:
     finished = {key for key, entry in trainers.items() if entry.status is Status.FINISHED}
     finished -= {item.header.trainer for item in state.core.pending.values()}  # their last updates still count
 
-    is_open = state.closed is None and state.scoring is None
-    return is_open and are_too_few_left(state.params, len(trainers), len(finished))
+    return state.is_open and are_too_few_left(state.params, len(trainers), len(finished))
 
 
 def is_newest_presence(state: ChainState, record: Presence) -> bool:
@@ -111,7 +110,7 @@ def apply_grace_timeout(state: ChainState, timeout: Timeout) -> ChainState:
             counted before.
     """
     core = state.core
-    is_for_open_round = state.closed is None and timeout.height == core.height + 1
+    is_for_open_round = state.is_open and timeout.height == core.height + 1
     if not is_for_open_round or not state.overdue:
         raise RemoteProtocolError(
             "SYNC-25", expected="an open round with overdue trainers", actual=f"height {timeout.height}"

@@ -38,12 +38,12 @@ from flobc.protocol.blocks import (
     compute_passes_root,
     compute_unmasking_digest,
 )
-from flobc.protocol.chain_metric import combine_metric
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.cohorts import draw_cohort, needs_new_cohort
 from flobc.protocol.consensus.key_rotation import update_recipients
 from flobc.protocol.consensus.presence import update_statuses
 from flobc.protocol.consensus.reconfiguration import carry_out, is_confirmed, is_due
+from flobc.protocol.consensus.reports import combine_reports
 from flobc.protocol.consensus.rule_inputs import describe_judged, describe_trainers
 from flobc.protocol.consensus.scoring_phase import end_pass_if_due, start_scoring
 from flobc.protocol.consensus.state import (
@@ -69,7 +69,6 @@ from flobc.protocol.encoding import compute_digest, replace_fields
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.messages import Fault, UpdateHeader
 from flobc.protocol.parameter_fields import PPM, compute_lower_median
-from flobc.protocol.quorum import get_fault_tolerance
 from flobc.protocol.score_by_loss_or_accuracy import compute_tolerance
 from flobc.protocol.sync_schemes import SCHEMES, ask_scheme, compute_discount, decide, is_base_allowed
 
@@ -406,16 +405,6 @@ def _open_next_round(state: ChainState, core: CoreState, body: Body) -> CoreStat
     )
 
 
-def _combine_loss(state: ChainState) -> int | None:
-    reported = [report.loss for report in state.core.reports.values()]
-    return compute_lower_median(reported) if reported else None
-
-
-def _combine_metric(state: ChainState) -> int | None:
-    reported = [report.metric for report in state.core.reports.values()]
-    return combine_metric(state.genesis.metric, reported, get_fault_tolerance(len(state.validators)))
-
-
 def _hold_back_few(state: ChainState, body: Body) -> Body:
     """Return the body without a step if fewer than ``min_updates`` updates would make it (ROUND-19)."""
     contributing = sum(decision.is_aggregated and decision.clip > 0 for decision in body.decisions)
@@ -447,7 +436,7 @@ def _close(
     trust = credit_round(state, body, evidence or {})
     next_core = _open_next_round(state, replace(core, trust=trust), body)
     if core.initial_loss is None:  # the first reported loss is the unit of later scores
-        next_core = replace(next_core, initial_loss=_combine_loss(state))
+        next_core = replace(next_core, initial_loss=combine_reports(state).loss)
     next_core = replace(next_core, scheme_state=_compute_scheme_state(state, body, judged_updates))
 
     next_configuration = None
@@ -504,6 +493,7 @@ def _build_template(
 ) -> Header:
     """Return the round's header without the fields that are unknown until validators have aggregated (ROUND-13)."""
     core = state.core
+    reported = combine_reports(state)
     return Header(
         chain=state.chain,
         height=core.height + 1,
@@ -517,8 +507,8 @@ def _build_template(
         model=NO_DIGEST,
         closing=closing,
         step=core.step,
-        loss=_combine_loss(state),
-        metric=_combine_metric(state),
+        loss=reported.loss,
+        metric=reported.metric,
         backstop=backstop,
         passes_root=compute_passes_root(body.passes),
         summary=compute_digest(StateTree(next_core).summary),

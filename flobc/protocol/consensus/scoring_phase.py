@@ -13,15 +13,16 @@ missing validators are *absent*. No pass waits for them until they write again.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from flobc.errors import RemoteProtocolError
-from flobc.protocol.blocks import Backstop, Body, Closing, CountedVote, CountedVotes, Reason, ScoringPass
+from flobc.protocol.blocks import Backstop, Body, Closing, CountedVote, CountedVotes, Decision, Reason, ScoringPass
 from flobc.protocol.consensus.masked_steps import end_masked_round, is_masked_step_refused
 from flobc.protocol.consensus.state import ChainState, ScoringRound
 from flobc.protocol.consensus.trust_credit import credit_round, get_plugin_evidence, judge_updates
 from flobc.protocol.consensus.update_weights import clip, hold_back, set_decisions, weigh
-from flobc.protocol.encoding import compute_digest, replace_fields
+from flobc.protocol.consensus.voting import add_report
+from flobc.protocol.encoding import U8, Digest, compute_digest, replace_fields
 from flobc.protocol.joint_scoring import (
     MAX_PASSES,
     MOMENTUM_MARGINS,
@@ -32,14 +33,38 @@ from flobc.protocol.joint_scoring import (
     is_finite,
     is_regression,
 )
-from flobc.protocol.messages import Assessment, Fault, Measurement, Timeout
+from flobc.protocol.masking import Unmasking
+from flobc.protocol.messages import Assessment, Fault, Measurement, ScoringTimeout
 from flobc.protocol.parameter_fields import compute_lower_median
 from flobc.protocol.trust_policies import get_policy
 
 GRACE_DIVISOR = 10
 """After a quorum has assessed, a pass waits for the other validators for the round timeout divided by this number."""
-UNMASKING_STEP = 2**32 - 2
-"""The step that Timeouts name while a round waits for the seeds of its masked updates (MASK-11)."""
+
+
+@dataclass(frozen=True)
+class PassSubject:
+    """All that validators measure in one pass. Their assessments name its digest (JOINT-4).
+
+    Attributes:
+        parent: The digest of the newest certified header, which fixes the parent's model and the params.
+        number: The number of the pass, from 0.
+        backstop: The kind of step.
+        decisions: The updates in their order, each with its weight and its clip.
+        unmasking: What opened their sum, if they are masked.
+    """
+
+    parent: Digest
+    number: U8
+    backstop: Backstop
+    decisions: tuple[Decision, ...]
+    unmasking: Unmasking | None
+
+
+def compute_subject(state: ChainState, body: Body, scoring_pass: ScoringPass) -> bytes:
+    """Return the digest by which records name the pass that assesses this body (JOINT-4)."""
+    subject = PassSubject(state.head_digest, len(body.passes), scoring_pass.backstop, body.decisions, body.unmasking)
+    return compute_digest(subject)
 
 
 def start_scoring(state: ChainState, body: Body, closing: Closing) -> ScoringRound:
@@ -47,7 +72,13 @@ def start_scoring(state: ChainState, body: Body, closing: Closing) -> ScoringRou
     weighed_body = _weigh_trusted(state, clip(state, body))
     planned_body, first_pass = plan_pass(state, weighed_body)
     return ScoringRound(
-        state.core.height + 1, state.params, closing, weighed_body, body=planned_body, current=first_pass
+        height=state.core.height + 1,
+        params=state.params,
+        closing=closing,
+        updates=weighed_body,
+        body=planned_body,
+        current=first_pass,
+        subject=compute_subject(state, planned_body, first_pass),
     )
 
 
@@ -94,15 +125,11 @@ def apply_assessment(state: ChainState, assessment: Assessment) -> ChainState:
         RemoteProtocolError: It belongs to another pass or is not what the pass asks for, or the validator is muted or
             has already assessed this pass.
     """
-    scoring = state.scoring
-    if scoring is not None and scoring.masked is not None:
+    if state.scoring is not None and state.scoring.masked is not None:
         raise RemoteProtocolError(
             "MASK-11", expected="an assessment of an open sum", actual="one before the seeds are known"
         )
-    if scoring is None or (assessment.height, assessment.number) != (scoring.height, scoring.number):
-        running_pass = "none" if scoring is None else f"height {scoring.height}, pass {scoring.number}"
-        actual = f"height {assessment.height}, pass {assessment.number}"
-        raise RemoteProtocolError("JOINT-5", expected=f"the current pass ({running_pass})", actual=actual)
+    scoring = _get_named_scoring(state, assessment)
 
     current_pass = scoring.current
     if assessment.validator in current_pass.measurements or assessment.validator in state.core.muted:
@@ -113,7 +140,18 @@ def apply_assessment(state: ChainState, assessment: Assessment) -> ChainState:
 
     measurements = {**current_pass.measurements, assessment.validator: assessment.measurement}
     current_pass = replace(current_pass, measurements=dict(sorted(measurements.items())))
-    return replace(state, scoring=replace(scoring, current=current_pass))
+    core = add_report(state.core, assessment.validator, assessment.report)
+    return replace(state, core=core, scoring=replace(scoring, current=current_pass))
+
+
+def _get_named_scoring(state: ChainState, record: Assessment | ScoringTimeout) -> ScoringRound:
+    """Return the round that is being scored, after checking that the record names its current subject (JOINT-5)."""
+    scoring = state.scoring
+    if scoring is None or (record.height, record.subject) != (scoring.height, scoring.subject):
+        running_pass = "none" if scoring is None else f"{scoring.subject.hex()[:12]} at height {scoring.height}"
+        actual = f"{record.subject.hex()[:12]} at height {record.height}"
+        raise RemoteProtocolError("JOINT-5", expected=f"the current pass ({running_pass})", actual=actual)
+    return scoring
 
 
 def _validate_measurement(measurement: Measurement, num_scored: int, max_score: int) -> None:
@@ -137,25 +175,22 @@ def _validate_measurement(measurement: Measurement, num_scored: int, max_score: 
         raise RemoteProtocolError("JOINT-4", expected="finite losses", actual="one that is not finite")
 
 
-def get_timer_step(state: ChainState, scoring: ScoringRound) -> int | None:
-    """Return the step that Timeouts for the current pass name, or None if no timer runs yet (JOINT-5)."""
-    if scoring.masked is not None:
-        return UNMASKING_STEP
-    if len(scoring.current.measurements) < state.quorum:
-        return None
-    return state.core.step + 1 + scoring.number
+def is_timer_running(state: ChainState, scoring: ScoringRound) -> bool:
+    """Return whether the phase waits for seeds, or for the last assessments after a quorum's (JOINT-5, MASK-11)."""
+    return scoring.masked is not None or len(scoring.current.measurements) >= state.quorum
 
 
-def apply_scoring_timeout(state: ChainState, scoring: ScoringRound, timeout: Timeout) -> ChainState:
-    """Count a validator that no longer waits for the missing assessments (JOINT-5).
+def apply_scoring_timeout(state: ChainState, timeout: ScoringTimeout) -> ChainState:
+    """Count a validator that no longer waits for the missing assessments or seeds (JOINT-5, MASK-11).
 
     Raises:
         RemoteProtocolError: The timeout is not for the current pass, no quorum has assessed this pass, or the validator
             is muted or has been counted before.
     """
-    if (timeout.height, timeout.step) != (scoring.height, get_timer_step(state, scoring)):
-        actual = f"height {timeout.height}, step {timeout.step}"
-        raise RemoteProtocolError("JOINT-5", expected="the step of a pass that a quorum has assessed", actual=actual)
+    scoring = _get_named_scoring(state, timeout)
+    if not is_timer_running(state, scoring):
+        actual = f"{len(scoring.current.measurements)} assessments"
+        raise RemoteProtocolError("JOINT-5", expected="a pass that a quorum has assessed", actual=actual)
     if timeout.validator in scoring.timeouts or timeout.validator in state.core.muted:
         raise RemoteProtocolError(
             "JOINT-5", expected="one timeout per pass, from an unconvicted validator", actual="another"
@@ -240,7 +275,8 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
 
 def _start_next_pass(state: ChainState, scoring: ScoringRound, passes: tuple[ScoringPass, ...]) -> ChainState:
     planned_body, next_pass = plan_pass(state, replace(scoring.updates, passes=passes))
-    return replace(state, scoring=replace(scoring, body=planned_body, current=next_pass, timeouts=()))
+    subject = compute_subject(state, planned_body, next_pass)
+    return replace(state, scoring=replace(scoring, body=planned_body, current=next_pass, subject=subject, timeouts=()))
 
 
 def _weigh_again(state: ChainState, updates: Body, evidence: Mapping[int, int]) -> Body | None:

@@ -307,6 +307,7 @@ class ScoringRound:
         updates: The body with the weights and clips of a full step.
         body: The block's body as the current pass assumes it, with the passes that have ended.
         current: The pass that validators are assessing.
+        subject: The digest by which records name this pass (JOINT-4), or the masked list while that is not open.
         timeouts: The validators that no longer wait for missing assessments.
         masked: While this is set, the sum of the updates is not open, and the first pass has not begun.
         evidence: What the first pass says about each scored update's trainer, in 1e-6 and by the index of its decision
@@ -319,6 +320,7 @@ class ScoringRound:
     updates: Body
     body: Body
     current: ScoringPass
+    subject: bytes
     timeouts: tuple[bytes, ...] = ()
     masked: MaskedList | None = None
     evidence: Mapping[int, int] = dataclasses.field(default_factory=dict)
@@ -482,6 +484,11 @@ class ChainState:
     def configured_at(self) -> int:
         """The height of the block that made the configuration in force; 0 for the genesis."""
         return get_configured_at(self.reconfigurations)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the round that makes the next block still takes updates."""
+        return self.closed is None and self.scoring is None
 
     @property
     def is_reconfiguring(self) -> bool:

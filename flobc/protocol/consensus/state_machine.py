@@ -63,6 +63,7 @@ from flobc.protocol.messages import (
     ReadingKey,
     Ready,
     RecoveryPiece,
+    ScoringTimeout,
     Seal,
     SeedShares,
     Signed,
@@ -291,15 +292,13 @@ def apply_timeout(state: ChainState, timeout: Timeout) -> ChainState:
         RemoteProtocolError: The timeout is not for the current step of the open round, or the validator is muted or has
             been counted before.
     """
-    if state.scoring is not None:
-        return apply_scoring_timeout(state, state.scoring, timeout)
     if timeout.step == GRACE_STEP:
         return apply_grace_timeout(state, timeout)
 
     core = state.core
-    is_for_open_round = state.closed is None and timeout.height == core.height + 1
+    is_for_open_round = state.is_open and timeout.height == core.height + 1
     if not is_for_open_round or timeout.step != core.step:
-        open_round = "none open" if state.closed is not None else f"height {core.height + 1}, step {core.step}"
+        open_round = f"height {core.height + 1}, step {core.step}" if state.is_open else "none open"
         raise RemoteProtocolError(
             "ROUND-17",
             expected=f"the open round ({open_round})",
@@ -344,7 +343,8 @@ _FROM_OPEN = ((Phase.OPEN, Phase.SCORING), (Phase.OPEN, Phase.CLOSED))
 
 TRANSITIONS: Mapping[type[Any], Transition] = {
     VoteBatch: Transition(apply_vote_batch, _FROM_OPEN),
-    Timeout: Transition(apply_timeout, (*_FROM_OPEN, (Phase.SCORING, Phase.CLOSED))),
+    Timeout: Transition(apply_timeout, _FROM_OPEN),
+    ScoringTimeout: Transition(apply_scoring_timeout, ((Phase.SCORING, Phase.CLOSED),)),
     Assessment: Transition(apply_assessment, ((Phase.SCORING, Phase.CLOSED),)),
     Ready: Transition(apply_ready, ((Phase.CLOSED, Phase.LOCKED),)),
     Seal: Transition(apply_seal, tuple((Phase.LOCKED, to) for to in (Phase.OPEN, Phase.SCORING, Phase.CLOSED))),

@@ -20,7 +20,7 @@ from itertools import zip_longest
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Body, Closing, Reason
-from flobc.protocol.consensus.scoring_phase import plan_pass
+from flobc.protocol.consensus.scoring_phase import compute_subject, plan_pass
 from flobc.protocol.consensus.state import ChainState, MaskedList, ScoringRound, get_active_trainers
 from flobc.protocol.consensus.update_weights import hold_back, set_decisions
 from flobc.protocol.encoding import tagged
@@ -67,9 +67,15 @@ def start_unmasking(state: ChainState, cohort: Cohort, body: Body, closing: Clos
     masked_list = MaskedList(cohort, listed_headers, digest, divisor)
 
     planned_body, first_pass = plan_pass(state, weighed_body)
-    height = state.core.height + 1
     return ScoringRound(
-        height, state.params, closing, weighed_body, body=planned_body, current=first_pass, masked=masked_list
+        height=state.core.height + 1,
+        params=state.params,
+        closing=closing,
+        updates=weighed_body,
+        body=planned_body,
+        current=first_pass,
+        subject=digest,
+        masked=masked_list,
     )
 
 
@@ -167,7 +173,9 @@ def apply_seed_shares(state: ChainState, record: SeedShares) -> ChainState:
 
     updates = replace(scoring.updates, unmasking=unmasking)
     body = replace(scoring.body, unmasking=unmasking)
-    return replace(state, scoring=replace(scoring, updates=updates, body=body, timeouts=(), masked=None))
+    subject = compute_subject(state, body, scoring.current)
+    opened_round = replace(scoring, updates=updates, body=body, subject=subject, timeouts=(), masked=None)
+    return replace(state, scoring=opened_round)
 
 
 def _open_sum(masked: MaskedList, quorum: int) -> Unmasking | None:

@@ -188,7 +188,8 @@ def _add_votes(core: CoreState, votes: dict[bytes, CountedVote]) -> CoreState:
     return replace(core, pending=core.pending | changed_updates) if changed_updates else core
 
 
-def _add_report(core: CoreState, validator: bytes, report: BaseReport | None) -> CoreState:
+def add_report(core: CoreState, validator: bytes, report: BaseReport | None) -> CoreState:
+    """Add a validator's first report on the model from which the round starts. Otherwise return ``core`` itself."""
     if report is None or report.height != core.height or validator in core.reports:
         return core
     return replace(core, reports={**core.reports, validator: report})
@@ -212,7 +213,7 @@ def apply_vote_batch(state: ChainState, batch: VoteBatch) -> ChainState:
     votes = _read_votes(state, batch)
     with_headers = _add_headers(state, batch.headers, votes)
     with_votes = _add_votes(with_headers, votes)
-    core = _add_report(with_votes, batch.validator, batch.report)
+    core = add_report(with_votes, batch.validator, batch.report)
 
     # Both steps return their argument if they add nothing. A new header always comes with a vote, so it is covered.
     if core is with_headers:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ClosedRound, MaskedList, ScoringRound
-from flobc.protocol.messages import BaseReport, LogRecord, UpdateHeader
+from flobc.protocol.messages import BaseReport, Forgotten, LogRecord, ScoringTimeout, Timeout, UpdateHeader
 from flobc.protocol.params import ScoringParams
 
 
@@ -101,18 +101,17 @@ class Aggregate:
 
 @dataclass(frozen=True)
 class RunTimer:
-    """Run a timer of ``duration_ms`` for ``step`` of the open round."""
+    """Run a timer of ``duration_ms``. When it has expired, the validator publishes ``timeout``."""
 
-    height: int
-    step: int
+    timeout: Timeout | ScoringTimeout
     duration_ms: int
 
 
 @dataclass(frozen=True)
 class ForgetUpdates:
-    """Carry out all requests to forget updates up to ``number`` (PRIV-10)."""
+    """Carry out the requests to forget updates that ``confirmation`` names (PRIV-10)."""
 
-    number: int
+    confirmation: Forgotten
 
 
 @dataclass(frozen=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flobc.protocol.consensus.erasure import find_due_request
+from flobc.protocol.consensus.erasure import compute_requests_digest, find_due_request
 from flobc.protocol.consensus.key_rotation import MAX_READING_KEYS, get_next_number
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import Forgotten, ReadingKey
@@ -43,7 +43,7 @@ def find_due_number(state: ChainState, validator: bytes, own_newest_key: bytes) 
 
 
 def get_reading_duties(
-    state: ChainState, validator: bytes, own_newest_key: bytes, carried_out_request: int
+    state: ChainState, validator: bytes, own_newest_key: bytes, carried_out: Forgotten | None
 ) -> list[Duty]:
     """Return the duties to announce a reading key, and to carry out and confirm requests to forget updates.
 
@@ -51,8 +51,8 @@ def get_reading_duties(
         state: The chain's newest state.
         validator: The public key of a validator that is in force or incoming.
         own_newest_key: The newest reading key whose private key it has.
-        carried_out_request: The number of the newest request that it has carried out since its start. After a restart,
-            it carries out all requests again, because its secrets may have been restored from a backup.
+        carried_out: Names the requests that it has carried out last, if any since its start. After a restart, it
+            carries out all requests again, because its secrets may have been restored from a backup.
     """
     duties: list[Duty] = []
     key_number = find_due_number(state, validator, own_newest_key)
@@ -62,11 +62,14 @@ def get_reading_duties(
         return duties
 
     due_request = find_due_request(state, validator)
-    confirmed_request = state.core.forgotten.get(validator, 0)
-    if due_request > carried_out_request:
-        duties.append(ForgetUpdates(due_request))
-    elif carried_out_request > confirmed_request:
-        duties.append(Publish(Forgotten(state.chain, validator, carried_out_request)))
+    if not due_request:
+        return duties
+
+    confirmation = Forgotten(state.chain, validator, due_request, compute_requests_digest(state.core, due_request))
+    if confirmation != carried_out:
+        duties.append(ForgetUpdates(confirmation))
+    elif due_request > state.core.forgotten.get(validator, 0):
+        duties.append(Publish(confirmation))
     return duties
 
 

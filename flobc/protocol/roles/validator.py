@@ -25,7 +25,7 @@ from flobc.protocol.consensus.ballots import MAX_BALLOTS, MAX_LIST_LENGTH, MAX_V
 from flobc.protocol.consensus.joins_and_equivocation import apply_evidence, build_evidence, is_equivocation
 from flobc.protocol.consensus.key_rotation import get_recipients
 from flobc.protocol.consensus.presence import GRACE_STEP, is_applicable, is_newest_presence
-from flobc.protocol.consensus.scoring_phase import GRACE_DIVISOR, get_timer_step
+from flobc.protocol.consensus.scoring_phase import GRACE_DIVISOR, is_timer_running
 from flobc.protocol.consensus.state import (
     ChainState,
     ClosedRound,
@@ -39,12 +39,15 @@ from flobc.protocol.genesis import SCORE_ONE, Genesis, get_chain_id
 from flobc.protocol.messages import (
     Approve,
     Assessment,
+    BaseReport,
     Evidence,
     Fault,
+    Forgotten,
     Measurement,
     Presence,
     Ready,
     RoundResult,
+    ScoringTimeout,
     Seal,
     Timeout,
     UpdateHeader,
@@ -82,15 +85,15 @@ class ValidatorRole:
         key: Its public signing key.
         bases: Its evaluations of certified models, by height.
         updates: The updates with a complete payload, and its votes on them. This part changes in place.
-        measurements: Its newest measurement for joint scoring, by (height, number of the pass).
-        results: The result of its aggregation, by height.
-        expired: Its expired timers, as (height, step).
+        measurements: Its newest measurement for joint scoring, by the digest of its pass.
+        results: The result of its newest aggregation, by the closed round's template.
+        expired: The timeouts whose timers have expired.
         evidence: Conflicting records that it found, by update identity or sealing key.
         stray_seals: Other validators' seals that the chain did not count.
         seal: The last seal that it stored durably.
         reading_key: The newest reading key whose private key it has; empty if there is none yet. It is None if the
             validator reads with its signing key only (PRIV-7).
-        forgotten: The number up to which it has carried out requests to forget updates (PRIV-10).
+        forgotten: Names the requests to forget updates that it has carried out last (PRIV-10).
         presences: Each trainer's newest Presence, which the log may still need (SYNC-26).
         masking: What it remembers for secure aggregation.
     """
@@ -98,14 +101,14 @@ class ValidatorRole:
     key: bytes
     bases: dict[int, BaseEvaluation] = field(default_factory=dict)
     updates: UpdateQueue = field(default_factory=UpdateQueue)
-    measurements: dict[tuple[int, int], Measurement] = field(default_factory=dict)
-    results: dict[int, RoundResult] = field(default_factory=dict)
-    expired: tuple[tuple[int, int], ...] = ()
+    measurements: dict[bytes, Measurement] = field(default_factory=dict)
+    results: dict[Header, RoundResult] = field(default_factory=dict)
+    expired: tuple[Timeout | ScoringTimeout, ...] = ()
     evidence: dict[bytes, Evidence] = field(default_factory=dict)
     stray_seals: dict[bytes, Seal] = field(default_factory=dict)
     seal: Seal | None = None
     reading_key: bytes | None = None
-    forgotten: int = 0
+    forgotten: Forgotten | None = None
     presences: dict[bytes, Presence] = field(default_factory=dict)
     masking: MaskingRole = field(default_factory=MaskingRole)
 
@@ -192,28 +195,28 @@ def on_scored(role: ValidatorRole, votes: Iterable[Vote], now_ms: int = 0) -> Va
     return role
 
 
-def on_assessed(role: ValidatorRole, height: int, number: int, measurement: Measurement) -> ValidatorRole:
-    """Return the role after the validator measured a pass. A result that comes too late is dropped."""
-    if any(known > (height, number) for known in role.measurements):
+def on_assessed(role: ValidatorRole, state: ChainState, subject: bytes, measurement: Measurement) -> ValidatorRole:
+    """Return the role after the validator measured the pass with this digest. A result that is too late is dropped."""
+    if state.scoring is None or state.scoring.subject != subject:
         return role
-    return replace(role, measurements={(height, number): measurement})
+    return replace(role, measurements={subject: measurement})
 
 
-def on_aggregated(role: ValidatorRole, height: int, result: RoundResult) -> ValidatorRole:
-    """Return the role after the validator aggregated a closed round."""
-    return replace(role, results={height: result})
+def on_aggregated(role: ValidatorRole, closed_round: ClosedRound, result: RoundResult) -> ValidatorRole:
+    """Return the role after the validator aggregated a closed round. The result fits no other round of that height."""
+    return replace(role, results={closed_round.template: result})
 
 
 def on_recovered(role: ValidatorRole) -> ValidatorRole:
     """Return the role after the log continued from a later round. What the log had of its votes is void (CHAIN-21)."""
     role.updates.vote_again()
-    return replace(role, measurements={}, results={}, expired=())
+    return replace(role, expired=())
 
 
-def on_timer_expired(role: ValidatorRole, height: int, step: int) -> ValidatorRole:
-    """Return the role after the validator's timer for a step expired."""
-    kept = [(timer_height, timer_step) for timer_height, timer_step in role.expired if timer_height >= height]
-    return replace(role, expired=(*kept, (height, step)))
+def on_timer_expired(role: ValidatorRole, timeout: Timeout | ScoringTimeout) -> ValidatorRole:
+    """Return the role after the validator's timer for this timeout expired."""
+    kept = [earlier for earlier in role.expired if earlier.height >= timeout.height]
+    return replace(role, expired=(*kept, timeout))
 
 
 def build_role(genesis: Genesis, key: bytes, sealed: Seal | None) -> ValidatorRole:
@@ -247,9 +250,9 @@ def on_reading_key(role: ValidatorRole, key: bytes) -> ValidatorRole:
     return replace(role, reading_key=key)
 
 
-def on_forgotten(role: ValidatorRole, number: int) -> ValidatorRole:
-    """Return the role after the validator carried out all requests to forget updates up to ``number``."""
-    return replace(role, forgotten=number)
+def on_forgotten(role: ValidatorRole, confirmation: Forgotten) -> ValidatorRole:
+    """Return the role after the validator carried out the requests to forget updates that ``confirmation`` names."""
+    return replace(role, forgotten=confirmation)
 
 
 def forget_old(role: ValidatorRole, state: ChainState) -> ValidatorRole:
@@ -379,7 +382,7 @@ def are_votes_due(role: ValidatorRole, state: ChainState, *, lists: bool = True)
     Until then, votes can wait a little, so that a validator signs one batch for many. They are due after a deadline,
     and if the round would close with the updates in the log. A validator that ``lists`` updates also counts its own.
     """
-    is_past_deadline = state.core.step > 0 or (state.core.height + 1, state.core.step) in role.expired
+    is_past_deadline = state.core.step > 0 or _build_timeout(role, state, state.core.step) in role.expired
     if is_past_deadline or state.lacks_only_votes:
         return True
 
@@ -414,7 +417,8 @@ def get_last_duties(role: ValidatorRole, state: ChainState, *, may_vote: bool = 
         duties += _get_timer_duties(role, state)
         # Overdue trainers get a grace period to answer. Their Presences must enter the log before it ends.
         if state.scoring is None and not presence_duties and state.overdue:
-            duties += _get_grace_duties(role, state)
+            timer = RunTimer(_build_timeout(role, state, GRACE_STEP), _get_grace_ms(state))
+            duties += _run_or_publish(role, state, timer, state.core.grace_timeouts)
     return duties
 
 
@@ -437,16 +441,6 @@ def _is_settled(state: ChainState, header: UpdateHeader) -> bool:
 
 def _get_grace_ms(state: ChainState) -> int:
     return divide_up(state.params.sync.round_timeout_ms, GRACE_DIVISOR)
-
-
-def _get_grace_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
-    """Return the duty to run the grace period for overdue trainers, or to publish that it has ended (SYNC-25)."""
-    height = state.core.height + 1
-    if (height, GRACE_STEP) not in role.expired:
-        return [RunTimer(height, GRACE_STEP, _get_grace_ms(state))]
-
-    is_done = role.key in state.core.grace_timeouts or role.key in state.core.muted
-    return [] if is_done else [Publish(Timeout(state.chain, role.key, height, GRACE_STEP))]
 
 
 def _get_incoming_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
@@ -509,9 +503,14 @@ def build_vote_batch(role: ValidatorRole, state: ChainState, *, lists: bool = Tr
     if not votes:
         return None
 
-    base_evaluation = role.bases.get(state.core.height)
-    report = base_evaluation.report if base_evaluation is not None and role.key not in state.core.reports else None
+    report = _find_missing_report(role, state)
     return VoteBatch(state.chain, role.key, report, tuple(headers), pack_votes(pending, headers, votes))
+
+
+def _find_missing_report(role: ValidatorRole, state: ChainState) -> BaseReport | None:
+    """Return the validator's report on the round's first model, if it has one and the log lacks it (ROUND-18)."""
+    base_evaluation = role.bases.get(state.core.height)
+    return None if base_evaluation is None or role.key in state.core.reports else base_evaluation.report
 
 
 def _is_evidence_due(state: ChainState, evidence: Evidence) -> bool:
@@ -528,15 +527,18 @@ def _get_assessing_duties(role: ValidatorRole, state: ChainState, scoring: Scori
     if scoring.masked is not None or role.key in scoring.current.measurements or role.key in state.core.muted:
         return []
 
-    measurement = role.measurements.get((scoring.height, scoring.number))
+    measurement = role.measurements.get(scoring.subject)
     if measurement is None:
         return [Assess(scoring, state.head.header, state.core.previous_model, state.configuration.training)]
-    return [Publish(Assessment(state.chain, role.key, scoring.height, scoring.number, measurement))]
+
+    # A validator may have cast all its votes during the last round, or after a quorum. Its report then comes here.
+    report = _find_missing_report(role, state)
+    return [Publish(Assessment(state.chain, role.key, scoring.height, scoring.subject, measurement, report))]
 
 
 def _get_sealing_duties(role: ValidatorRole, state: ChainState, closed_round: ClosedRound) -> list[Duty]:
     """Return the next step towards the certificate of a closed round: aggregate, publish a ready, or seal."""
-    result = role.results.get(closed_round.height)
+    result = role.results.get(closed_round.template)
     if result is None and closed_round.locked is not None and _has_sealed(role, closed_round.locked.header):
         # The validator computed and sealed this result before a restart, and the payloads may be gone since.
         result = closed_round.locked.result
@@ -564,22 +566,28 @@ def _has_sealed(role: ValidatorRole, header: Header) -> bool:
 
 def _get_timer_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
     """Return the duty to run the timer of the current step or pass, or to publish that it has expired."""
-    height = state.core.height + 1
     scoring = state.scoring
-    step = state.core.step if scoring is None else get_timer_step(state, scoring)
-    if step is None:
-        return []
-
-    if (height, step) in role.expired:
-        timed_out_validators = state.core.timeouts if scoring is None else scoring.timeouts
-        if role.key in timed_out_validators or role.key in state.core.muted:
-            return []
-        return [Publish(Timeout(state.chain, role.key, height, step))]
-
     if scoring is None:
         duration_ms = get_timer_ms(state.params.sync, state.round_view)
-    elif scoring.masked is None:  # a scoring pass waits for the last assessments
-        duration_ms = _get_grace_ms(state)
-    else:  # a sum of masked updates waits to be opened
-        duration_ms = state.params.sync.round_timeout_ms
-    return [] if duration_ms is None else [RunTimer(height, step, duration_ms)]
+        if duration_ms is None:
+            return []
+        timer = RunTimer(_build_timeout(role, state, state.core.step), duration_ms)
+        return _run_or_publish(role, state, timer, state.core.timeouts)
+
+    if not is_timer_running(state, scoring):
+        return []
+    # A pass waits briefly for its last assessments, and a sum of masked updates for longer, until it is opened.
+    duration_ms = _get_grace_ms(state) if scoring.masked is None else state.params.sync.round_timeout_ms
+    timer = RunTimer(ScoringTimeout(state.chain, role.key, scoring.height, scoring.subject), duration_ms)
+    return _run_or_publish(role, state, timer, scoring.timeouts)
+
+
+def _build_timeout(role: ValidatorRole, state: ChainState, step: int) -> Timeout:
+    return Timeout(state.chain, role.key, state.core.height + 1, step)
+
+
+def _run_or_publish(role: ValidatorRole, state: ChainState, timer: RunTimer, counted: tuple[bytes, ...]) -> list[Duty]:
+    """Return the duty to run a timer, and then to publish its timeout until the validator is among the ``counted``."""
+    if timer.timeout not in role.expired:
+        return [timer]
+    return [] if role.key in counted or role.key in state.core.muted else [Publish(timer.timeout)]

@@ -252,7 +252,7 @@ class _CopyLog:
         Return None if the assessed scoring is over, or no honest validator has measured yet.
         """
         scoring = self.validator.get_state().scoring
-        if scoring is None or (scoring.height, scoring.number) != (assessment.height, assessment.number):
+        if scoring is None or scoring.subject != assessment.subject:
             return None
 
         measurements = scoring.current.measurements

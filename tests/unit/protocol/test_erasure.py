@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flobc.protocol.consensus.erasure import find_due_request, is_forgotten
+from flobc.protocol.consensus.erasure import compute_requests_digest, find_due_request, is_forgotten
 from flobc.protocol.messages import Forget, Forgotten
 from flobc.protocol.roles.duty_types import ForgetUpdates, Publish
 from flobc.protocol.roles.reading_key_duties import get_reading_duties
@@ -85,14 +85,28 @@ def test_a_validator_forgets_when_its_keys_are_gone(staleness: int):
     assert waited == staleness + 2
 
     newest = identity("reading", 0, 2).public_key
-    assert get_reading_duties(chain.state, validator, newest, carried_out_request=0) == [ForgetUpdates(1)]
-    confirmation = Forgotten(chain.state.chain, validator, 1)
-    assert get_reading_duties(chain.state, validator, newest, carried_out_request=1) == [Publish(confirmation)]
+    confirmation = Forgotten(chain.state.chain, validator, 1, compute_requests_digest(chain.state.core, 1))
+    assert get_reading_duties(chain.state, validator, newest, carried_out=None) == [ForgetUpdates(confirmation)]
+    assert get_reading_duties(chain.state, validator, newest, carried_out=confirmation) == [Publish(confirmation)]
 
     chain.confirm(0, 1)
-    assert get_reading_duties(chain.state, validator, newest, carried_out_request=1) == []
-    duties = get_reading_duties(chain.state, validator, newest, carried_out_request=0)
-    assert duties == [ForgetUpdates(1)], "after a restart, because its directory may come from a backup"
+    assert get_reading_duties(chain.state, validator, newest, carried_out=confirmation) == []
+    duties = get_reading_duties(chain.state, validator, newest, carried_out=None)
+    assert duties == [ForgetUpdates(confirmation)], "after a restart, because its directory may come from a backup"
+
+
+@pytest.mark.parametrize(("trainer", "before"), [(1, 1), (0, 2)])
+def test_a_confirmation_does_not_count_for_the_request_of_that_number_on_another_log(trainer, before):
+    """PRIV-10."""
+    chain, other = SecretiveChain(), SecretiveChain()
+    play(chain, 1)
+    play(other, 1)
+    chain.forget(0, 1)
+    other.forget(trainer, before)
+
+    confirmation = chain.confirm(0, 1)
+    with other.refuses("PRIV-10"):
+        other.send(confirmation)
 
 
 def test_a_later_request_does_not_delay_earlier_ones():

@@ -3,7 +3,7 @@
 import pytest
 
 from flobc.protocol.blocks import Closing
-from flobc.protocol.messages import BaseReport, VoteBatch, compute_update_id, decode_record
+from flobc.protocol.messages import BaseReport, Timeout, VoteBatch, compute_update_id, decode_record
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duty_types import BaseEvaluation, Duty
 from flobc.protocol.sync_schemes import SCHEMES
@@ -35,7 +35,7 @@ def test_votes_are_due_when_the_timer_has_expired() -> None:
     chain = Chain(params=build_params("bsp"))
     role = judge(chain, 0)
     assert not rules.are_votes_due(role, chain.state)
-    assert rules.are_votes_due(rules.on_timer_expired(role, 1, 0), chain.state)
+    assert rules.are_votes_due(rules.on_timer_expired(role, Timeout(chain.state.chain, role.key, 1, 0)), chain.state)
     chain.expire()
     assert rules.are_votes_due(role, chain.state)
 

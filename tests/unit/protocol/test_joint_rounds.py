@@ -15,7 +15,17 @@ from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Decision, Reason,
 from flobc.protocol.consensus.state import build_initial_state, get_active_trainers
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES, fold_log
 from flobc.protocol.joint_scoring import MAX_PASSES, compute_limit, encode_loss
-from flobc.protocol.messages import Assessment, Fault, Measurement, OptimizerState, Seal, Timeout, encode_record, sign
+from flobc.protocol.messages import (
+    Assessment,
+    BaseReport,
+    Fault,
+    Measurement,
+    OptimizerState,
+    ScoringTimeout,
+    Seal,
+    encode_record,
+    sign,
+)
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import MAX_JOINT_TRAINERS, ScoringParams
 from flobc.protocol.roles import validator as rules
@@ -159,7 +169,7 @@ NOT_A_NUMBER = 0xFFC00000
     ("rule", "spoil"),
     [
         ("JOINT-5", lambda one: replace(one, height=2)),
-        ("JOINT-5", lambda one: replace(one, number=1)),
+        ("JOINT-5", lambda one: replace(one, subject=bytes(32))),
         *(
             ("JOINT-4", lambda one, changes=changes: replace(one, measurement=replace(one.measurement, **changes)))
             for changes in (
@@ -210,7 +220,9 @@ def test_invalid_sender_or_moment_of_an_assessment():
 def test_the_largest_assessment_fits_into_a_record():
     """WIRE-11, CHAIN-4."""
     many = (0,) * MAX_JOINT_TRAINERS
-    largest = Assessment(bytes(32), bytes(32), 1, 0, Measurement(0, 0, many, many, filled_losses=(0, 0)))
+    largest = Assessment(
+        bytes(32), bytes(32), 1, bytes(32), Measurement(0, 0, many, many, filled_losses=(0, 0)), BaseReport(0, 0, 0)
+    )
     assert len(encode_record(largest)) <= MAX_RECORD_BYTES
     with pytest.raises(UsageError, match="at most 25000 trainers"):
         Chain(params=build_joint_params(max_trainers=MAX_JOINT_TRAINERS + 1))
@@ -240,20 +252,50 @@ def test_invalid_timeouts_of_a_pass():
     chain = start()
     chain.assess(by=range(2), model=REFUSED)
     with chain.refuses("JOINT-5"):
-        chain.timeout(0, step=1)
+        chain.timeout(0)
+
     chain.assess(by=[2], model=REFUSED)
-    chain.timeout(0)
-    for wrong in ({"validator": 0}, {"validator": 1, "step": 0}, {"validator": 1, "height": 2}):
+    first_timeout = chain.timeout(0)
+    for wrong in ({"validator": 0}, {"validator": 1, "height": 2}):
         with chain.refuses("JOINT-5"):
             chain.timeout(**wrong)
+    for step in (0, 1):
+        with chain.refuses("ROUND-17"):
+            chain.timeout(1, step=step)
+
     chain.assess(by=[3], model=REFUSED)
     chain.assess(by=range(3))
     assert chain.state.scoring.timeouts == ()
     with chain.refuses("JOINT-5"):
-        chain.timeout(1, step=1)
+        chain.send(first_timeout)
+
     mute(chain, 0)
     with chain.refuses("JOINT-5"):
         chain.timeout(0)
+
+
+@pytest.mark.parametrize("trainers", [(1, 0, 2), (0, 1, 3)], ids=["order", "updates"])
+def test_records_of_a_pass_count_for_no_other_updates_on_another_log(trainers):
+    """JOINT-4, JOINT-5: scores count by position, so the broker could give an attacker's to an honest trainer."""
+    chain, other = (Chain(trainers=4, params=build_joint_params()) for _ in range(2))
+    chain.fix_updates(*map(chain.update, (0, 1, 2)))
+    other.fix_updates(*map(other.update, trainers))
+    chain.assess({0: HARMFUL}, by=range(3))
+    other.assess(by=range(3))
+
+    timeout = chain.timeout(0)
+    assessment = chain.say(chain.build_assessment(3), chain.validators[3])
+    for record in (timeout, assessment):
+        with other.refuses("JOINT-5"):
+            other.send(record)
+
+
+def test_an_assessment_counts_for_no_other_pass_of_its_round():
+    """JOINT-4."""
+    chain = start()
+    chain.assess(model=REFUSED)
+    with chain.refuses("JOINT-5"):
+        chain.send(chain.log[-1])
 
 
 def test_a_validator_assesses_once_and_runs_its_timer_only_after_a_quorum():
@@ -263,15 +305,17 @@ def test_a_validator_assesses_once_and_runs_its_timer_only_after_a_quorum():
     key = chain.validators[0].public_key
     role = rules.ValidatorRole(key)
     assert isinstance(rules.get_first_duties(role, chain.state)[0], Assess)
-    role = rules.on_assessed(rules.on_assessed(role, 1, 0, own.measurement), 0, 4, Measurement(0, 0))
+    role = rules.on_assessed(role, chain.state, own.subject, own.measurement)
+    role = rules.on_assessed(role, chain.state, bytes(32), Measurement(0, 0))
     assert rules.get_first_duties(role, chain.state)[0] == Publish(own)
     chain.assess(by=range(2))
     assert not any(isinstance(duty, Assess | Publish) for duty in rules.get_first_duties(role, chain.state))
     assert rules.get_last_duties(role, chain.state) == []
     chain.assess(by=[2])
-    assert rules.get_last_duties(role, chain.state) == [RunTimer(1, 1, 500)]
-    role = rules.on_timer_expired(role, 1, 1)
-    assert rules.get_last_duties(role, chain.state) == [Publish(Timeout(chain.state.chain, key, 1, 1))]
+    timeout = ScoringTimeout(chain.state.chain, key, 1, own.subject)
+    assert rules.get_last_duties(role, chain.state) == [RunTimer(timeout, 500)]
+    role = rules.on_timer_expired(role, timeout)
+    assert rules.get_last_duties(role, chain.state) == [Publish(timeout)]
     chain.timeout(0)
     assert rules.get_last_duties(role, chain.state) == []
 

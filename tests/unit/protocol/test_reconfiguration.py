@@ -353,7 +353,7 @@ def test_a_node_follows_then_prepares_then_votes() -> None:
     chain.say(confirmation, newcomer)
     assert get_duties(role, chain.state) == ()
     chain.play_round()
-    role = rules.on_timer_expired(role, 2, 0)
+    role = rules.on_timer_expired(role, Timeout(chain.state.chain, role.key, 2, 0))
     assert Publish(Timeout(chain.state.chain, newcomer.public_key, 2, 0)) in get_duties(role, chain.state)
 
 

@@ -426,13 +426,13 @@ def test_a_seal_may_close_the_next_round_at_once():
 
 
 def test_a_block_says_how_it_closed_and_what_the_validators_saw():
-    """ROUND-12: the lower medians of the reports on the model that the round started from."""
+    """ROUND-12: the medians of the reports on the model that the round started from."""
     chain = Chain()
     for validator, loss in enumerate((40, 10, 30, 20)):
         chain.report(validator, loss, metric=loss * 10)
     header = chain.play_round().header
     assert (header.closing, header.step) == (Closing.MAJORITY, 0)
-    assert (header.loss, header.metric) == (20, 200)
+    assert (header.loss, header.metric) == (25, 250)
     chain.close_round(0)
     header = chain.commit().header
     assert (header.closing, header.step, header.loss) == (Closing.DEADLINE, 1, None)
@@ -442,7 +442,8 @@ def test_the_untrained_models_loss_is_kept_as_the_unit_of_scores():
     """ROUND-6, ROUND-12."""
     chain = Chain()
     for height in (0, 1):
-        chain.report(0, loss=1000 - height)
+        for validator in range(3):
+            chain.report(validator, loss=1000 - height)
         chain.play_round()
         assert chain.state.core.initial_loss == 1000
 

@@ -1,0 +1,45 @@
+"""The loss and the metric that a header states, from the validators' reports (ROUND-18).
+
+Theory of operation: the best model is chosen by these two numbers, so no liar may set them. Each is the median of at
+least a quorum's reports. Fewer than half of a quorum lie, so the median is between two honest values. With fewer
+reports, the header states nothing. Both medians are taken over the same reports, so that they describe the same data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from flobc.protocol.chain_metric import NO_METRIC
+from flobc.protocol.consensus.state import ChainState
+
+
+class CombinedReport(NamedTuple):
+    """The loss and the metric of the newest certified model, in 1e-6 units. Each is None if too few have stated it."""
+
+    loss: int | None = None
+    metric: int | None = None
+
+
+def combine_reports(state: ChainState) -> CombinedReport:
+    """Return what the next header states about the model from which its round started (ROUND-18)."""
+    reports = list(state.core.reports.values())
+    with_metric = [report for report in reports if report.metric != NO_METRIC]
+
+    if state.genesis.metric is not None and len(with_metric) >= state.quorum:
+        return CombinedReport(
+            loss=_compute_median(report.loss for report in with_metric),
+            metric=_compute_median(report.metric for report in with_metric),
+        )
+    if len(reports) >= state.quorum:
+        return CombinedReport(loss=_compute_median(report.loss for report in reports))
+    return CombinedReport()
+
+
+def _compute_median(values: Iterable[int]) -> int:
+    """Return the middle value, or the mean of the two middle values, rounded down.
+
+    The lower of the two would pair one validator's good loss with the other's poor accuracy.
+    """
+    ordered = sorted(values)
+    return (ordered[(len(ordered) - 1) // 2] + ordered[len(ordered) // 2]) // 2
