@@ -5,7 +5,7 @@ from typing import get_args
 
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import Block
-from flobc.protocol.consensus.log_recovery import LockedRound
+from flobc.protocol.consensus.log_recovery import LockedRound, RoundContent, RoundProof
 from flobc.protocol.consensus.scoring_phase import PassSubject
 from flobc.protocol.consensus.state_proofs import StateLeaf, StateProof
 from flobc.protocol.genesis import Genesis
@@ -37,8 +37,9 @@ enumeration a member's name and its code. Types are in prefix notation:
 
 def build_page() -> str:
     """Return the page. Chains and studies have their own sections, because both have a ``Status``."""
+    recovery = (LockedRound, RoundProof, RoundContent)
     chains = describe_layouts(
-        Genesis, Block, *get_args(Record), PassSubject, Checkpoint, BestModel, LockedRound, StateProof, StateLeaf
+        Genesis, Block, *get_args(Record), PassSubject, Checkpoint, BestModel, *recovery, StateProof, StateLeaf
     )
     studies = describe_layouts(StudyProof, *get_args(RecordBody))
     own = {name: fields for name, fields in studies.items() if chains.get(name) != fields}

@@ -394,7 +394,10 @@ class Approve(Signed):
 
 @dataclasses.dataclass(frozen=True)
 class RecoveryPiece(Signed):
-    """Piece ``index`` of ``count`` of the encoded round ``height``, for a log that has lost this round (CHAIN-21)."""
+    """Piece ``index`` of ``count`` of a round, for a log that has lost this round (CHAIN-21).
+
+    ``height`` and ``header`` name the round by its locked header.
+    """
 
     SENDER = "validator"
     chain: Digest
@@ -403,7 +406,20 @@ class RecoveryPiece(Signed):
     index: U16
     count: U16
     data: bytes
+    header: Digest = bytes(32)
     signature: Signature = NO_SIGNATURE
+
+
+@dataclasses.dataclass(frozen=True)
+class ReconfigurationProof:
+    """A certified header that changed the configuration, for a log that has lost this block (CHAIN-53).
+
+    The header is encoded, so that a seal can be verified first. ``signatures`` has each seal's key and signature.
+    """
+
+    height: U64
+    header: bytes
+    signatures: bytes
 
 
 @dataclasses.dataclass(frozen=True)
@@ -578,6 +594,7 @@ LogRecord = (
     | Grant
     | Approve
     | RecoveryPiece
+    | ReconfigurationProof
     | Presence
     | MaskingKey
     | Endorsement
@@ -610,6 +627,7 @@ _TYPES: dict[int, type[Any]] = {
     18: MaskingKey,
     19: Endorsement,
     20: SeedShares,
+    21: ReconfigurationProof,
 }
 _CODES = {cls: code for code, cls in _TYPES.items()}
 

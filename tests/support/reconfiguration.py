@@ -8,11 +8,11 @@ from typing import Any
 
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.configuration import Configuration, Plan
-from flobc.protocol.consensus.log_recovery import LockedRound, split_round
+from flobc.protocol.consensus.log_recovery import LockedRound, build_recovery_records
 from flobc.protocol.consensus.state import ApprovalEntry, build_initial_state
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.identity import Identity
-from flobc.protocol.messages import Approve, Record, Seal, encode_record, sign
+from flobc.protocol.messages import Approve, Record, Seal, encode_record
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.log_checkpoint import LockKeeper
 from tests.support.dialogue import Chain, digest, identity
@@ -122,6 +122,4 @@ class ChangingChain(Chain):
 
 def list_recovery_records(sender: Identity, locked: LockedRound) -> list[bytes]:
     """Return what a validator writes to a log that has lost its round."""
-    pieces = split_round(locked.header.chain, sender.public_key, locked)
-    signed_pieces = [sign(piece, sender) for piece in pieces]
-    return [encode_record(record) for record in (*signed_pieces, *locked.readys, *locked.certificate)]
+    return [encode_record(record) for record in build_recovery_records(sender, locked)]

@@ -19,7 +19,7 @@ sys.path.insert(0, str(HERE.parents[1]))
 
 from flobc.protocol.blocks import Block, Body, CountedVotes, Decision, Header  # noqa: E402
 from flobc.protocol.configuration import Plan  # noqa: E402
-from flobc.protocol.consensus.log_recovery import LockedRound, split_round  # noqa: E402
+from flobc.protocol.consensus.log_recovery import LockedRound, build_recovery_records, split_round  # noqa: E402
 from flobc.protocol.consensus.state import CoreState  # noqa: E402
 from flobc.protocol.encoding import compute_digest, encode  # noqa: E402
 from flobc.protocol.genesis import Genesis  # noqa: E402
@@ -40,6 +40,7 @@ from flobc.protocol.messages import (  # noqa: E402
     Presence,
     ReadingKey,
     Ready,
+    ReconfigurationProof,
     RecoveryPiece,
     ScoringTimeout,
     Seal,
@@ -75,6 +76,7 @@ RECORDS = (
     Endorsement,
     SeedShares,
 )
+RECORDS += (ReconfigurationProof,)
 OTHERS = (
     Invitation,
     LockedRound,
@@ -212,8 +214,11 @@ def build_reconfiguration() -> dict[str, Any]:
     locked = chain.lock()
     values["locked round"] = locked
     sender = chain.validators[0]
-    values["recovery piece"] = sign(split_round(chain.state.chain, sender.public_key, locked)[0], sender)
-    return values | {"block that reconfigures": chain.seal_locked()}
+    values["recovery piece"] = sign(split_round(sender.public_key, locked)[0], sender)
+    values["block that reconfigures"] = chain.seal_locked()
+
+    chain.close_round()
+    return values | {"proof of a reconfiguration": build_recovery_records(chain.validators[0], chain.lock())[0]}
 
 
 def get_seed(message: Signed) -> bytes:

@@ -10,6 +10,11 @@ needed again.
 other record. Any quorum that makes a block on the new log contains an honest validator that sealed the newest certified
 block. So the new log has reached this block before. Even if it had not, no validator seals two headers at one height.
 
+*Why this costs little.* Each step is proved before the next one is decoded or stored (CHAIN-53, CHAIN-54). A
+``ReconfigurationProof`` for each change of the validators shows who may send pieces. A round's first piece proves that
+a quorum has locked a header that the log lacks. On a log that has lost nothing, no such proof exists, so no piece is
+valid. The other pieces carry the body and the core state, which are decoded once for each proof.
+
 *Why no approval is needed in the log.* A round proves itself by signatures, and it can only move a log forward. The
 chain continues only if the operators of a quorum have connected their validators to the new log.
 """
@@ -17,19 +22,34 @@ chain continues only if the operators of a quorum have connected their validator
 from __future__ import annotations
 
 import dataclasses
+import hashlib
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError, VerificationError
-from flobc.protocol.blocks import Block, Body, CertifiedHeader, Header, Reconfigurations
-from flobc.protocol.certificates import require_chain, require_quorum, verify_certified_headers
-from flobc.protocol.consensus.state import ChainState, build_closed_state, decode_state
-from flobc.protocol.encoding import decode, encode
-from flobc.protocol.messages import Ready, RecoveryPiece, Seal
+from flobc.protocol.blocks import Block, Body, CertifiedHeader, Header, Reconfigurations, compute_header_digest
+from flobc.protocol.certificates import find_configuration, get_configured_at, require_quorum
+from flobc.protocol.consensus.state import ChainState, RecoveryAttempt, build_closed_state, decode_state
+from flobc.protocol.encoding import decode, encode, tagged
+from flobc.protocol.identity import PUBLIC_KEY_BYTES, SIGNATURE_BYTES, Identity
+from flobc.protocol.messages import (
+    LogRecord,
+    Ready,
+    ReconfigurationProof,
+    RecoveryPiece,
+    RoundResult,
+    Seal,
+    sign,
+    verify_message,
+)
 
 PIECE_BYTES = 255 * 1024
-"""Size of every piece but the last. With its other fields, a piece fits into a record of the log (WIRE-11)."""
+"""With its other fields, a piece of this size fits into a record of the log (WIRE-11)."""
 MAX_PIECES = 160
-"""How many pieces a state holds, of all senders together. That is enough for the largest round."""
+"""How many pieces a round may have. That is enough for the largest body and the largest state (WIRE-5)."""
+
+_SIGNER_BYTES = PUBLIC_KEY_BYTES + SIGNATURE_BYTES
 
 
 @dataclasses.dataclass(frozen=True)
@@ -55,22 +75,113 @@ class LockedRound:
 
     @property
     def senders(self) -> tuple[bytes, ...]:
-        """The validators that may write this round to a log: its own, and those that its certified block appoints."""
-        following = self.header.next_configuration
-        if following is None or not self.certificate:
-            return self.header.validators
-        return self.header.validators + following.validators
+        """The validators that may write this round to a log."""
+        return _list_senders(self.header, is_certified=bool(self.certificate))
 
 
-def split_round(chain: bytes, validator: bytes, locked: LockedRound) -> list[RecoveryPiece]:
-    """Return the unsigned pieces that carry a round, in the order in which to write them."""
-    data = encode(locked)
-    starts = range(0, len(data), PIECE_BYTES)
-    height = locked.header.height
-    return [
-        RecoveryPiece(chain, validator, height, index, count=len(starts), data=data[start : start + PIECE_BYTES])
-        for index, start in enumerate(starts)
+@dataclasses.dataclass(frozen=True)
+class RoundProof:
+    """The data of a round's first piece. Signatures are packed, so that it fits into one record.
+
+    Attributes:
+        parent: The header before the round.
+        parent_signatures: Those of its certificate.
+        header: The header that a quorum has locked.
+        result: The result in this quorum's readys, or None if the block is certified.
+        signatures: Those of the readys, or else of the certificate.
+    """
+
+    parent: Header
+    parent_signatures: bytes
+    header: Header
+    result: RoundResult | None
+    signatures: bytes
+
+
+@dataclasses.dataclass(frozen=True)
+class RoundContent:
+    """What the further pieces of a round carry: its encoded body and core state. The header determines both."""
+
+    body: bytes
+    core: bytes
+
+
+def _list_senders(header: Header, *, is_certified: bool) -> tuple[bytes, ...]:
+    """Return a round's own validators, and those that its block appoints if it is certified."""
+    if header.next_configuration is None or not is_certified:
+        return header.validators
+    return header.validators + header.next_configuration.validators
+
+
+def build_recovery_records(sender: Identity, locked: LockedRound) -> list[LogRecord]:
+    """Return the signed records that take a log to this round, in the order in which to write them (CHAIN-22)."""
+    header = locked.header
+    reconfigurations = list(locked.reconfigurations)
+    if sender.public_key not in header.validators:  # this very block appoints it
+        reconfigurations.append(CertifiedHeader(header, locked.certificate))
+
+    records: list[LogRecord] = [
+        ReconfigurationProof(item.header.height, encode(item.header), _pack_signatures(item.certificate))
+        for item in reconfigurations
     ]
+    records += [sign(piece, sender) for piece in split_round(sender.public_key, locked)]
+    return [*records, *locked.readys, *locked.certificate]
+
+
+def split_round(validator: bytes, locked: LockedRound) -> list[RecoveryPiece]:
+    """Return the unsigned pieces that carry a round: its proof, and then its content."""
+    header = locked.header
+    proof = RoundProof(
+        parent=locked.parent.header,
+        parent_signatures=_pack_signatures(locked.parent.certificate),
+        header=header,
+        result=None if locked.certificate else locked.readys[0].result,
+        signatures=_pack_signatures(locked.certificate or locked.readys),
+    )
+    content = encode(RoundContent(locked.body, locked.core))
+    parts = [encode(proof), *(content[start : start + PIECE_BYTES] for start in range(0, len(content), PIECE_BYTES))]
+
+    digest = compute_header_digest(header)
+    return [
+        RecoveryPiece(header.chain, validator, header.height, index, count=len(parts), data=part, header=digest)
+        for index, part in enumerate(parts)
+    ]
+
+
+def _pack_signatures(messages: Sequence[Seal] | Sequence[Ready]) -> bytes:
+    """Return each signer's key, followed by its signature. A reader knows the other fields."""
+    return b"".join(message.validator + message.signature for message in messages)
+
+
+def _unpack_signatures(data: bytes, max_signers: int) -> list[tuple[bytes, bytes]]:
+    """Return the keys and signatures in ``data``."""
+    if len(data) % _SIGNER_BYTES or len(data) > max_signers * _SIGNER_BYTES:
+        raise RemoteProtocolError("CHAIN-6", expected=f"at most {max_signers} signatures", actual=f"{len(data)} bytes")
+
+    items = (data[start : start + _SIGNER_BYTES] for start in range(0, len(data), _SIGNER_BYTES))
+    return [(item[:PUBLIC_KEY_BYTES], item[PUBLIC_KEY_BYTES:]) for item in items]
+
+
+def _unpack_certificate(state: ChainState, header: Header, data: bytes) -> CertifiedHeader:
+    """Return a header of this chain with the seals whose signatures are in ``data``. They are not verified."""
+    digest = compute_header_digest(header)
+    signers = _unpack_signatures(data, len(header.validators))
+    seals = tuple(Seal(state.chain, key, header.height, digest, signature) for key, signature in signers)
+    return CertifiedHeader(header, seals)
+
+
+@contextmanager
+def _refusing(rule: str, expected: str) -> Iterator[None]:
+    """Turn a failed verification into the rejection of a record."""
+    try:
+        yield
+    except VerificationError as error:
+        raise RemoteProtocolError(rule, expected=expected, actual=str(error)) from error
+
+
+def _get_progress(state: ChainState) -> tuple[int, bool]:
+    is_locked = state.closed is not None and state.closed.locked is not None
+    return (state.height + 1, False) if is_locked else (state.height, True)
 
 
 def is_behind(state: ChainState, locked: LockedRound) -> bool:
@@ -78,109 +189,160 @@ def is_behind(state: ChainState, locked: LockedRound) -> bool:
 
     Kafka may be lost twice before the next block. The log can then have locked an abandoned header of the same height.
     """
-    is_locked = state.closed is not None and state.closed.locked is not None
-    progress = (state.height + 1, False) if is_locked else (state.height, True)
-    return progress < locked.progress
+    return _get_progress(state) < locked.progress
+
+
+def _get_known(state: ChainState) -> Reconfigurations:
+    """Return the reconfigurations that this log has certified or proved.
+
+    Verification starts from them, not from the genesis. Otherwise validators that have since been removed could sign
+    another history, in which they appoint others.
+    """
+    return max(state.reconfigurations, state.recovery.reconfigurations, key=len)
+
+
+def may_send_pieces(state: ChainState, key: bytes) -> bool:
+    """Return whether a key is in force, or has sealed or was appointed by the newest proved reconfiguration."""
+    if key in state.validators:
+        return True
+    proved = state.recovery.reconfigurations
+    return bool(proved) and key in _list_senders(proved[-1].header, is_certified=True)
+
+
+def apply_reconfiguration_proof(state: ChainState, proof: ReconfigurationProof) -> ChainState:
+    """Learn the next reconfiguration from before the log was lost, and so who may restore it (CHAIN-53).
+
+    Raises:
+        RemoteProtocolError: It is not the next reconfiguration, or no quorum has sealed it.
+    """
+    known = _get_known(state)
+    if proof.height <= max(state.height, get_configured_at(known)):
+        raise RemoteProtocolError(
+            "CHAIN-53", expected="a block that the log has not reached", actual=f"height {proof.height}"
+        )
+
+    # Any key can write this record, so one seal is verified before the header is decoded.
+    _, configuration = find_configuration(state.genesis, known, proof.height)
+    signers = _unpack_signatures(proof.signatures, len(configuration.validators))
+    key, signature = signers[0] if signers else (b"", b"")
+    digest = hashlib.sha256(tagged(Header.__name__, proof.header)).digest()
+    first_seal = Seal(state.chain, key, proof.height, digest, signature)
+    if key not in configuration.validators or not verify_message(first_seal):
+        raise RemoteProtocolError("CHAIN-53", expected="a seal of a known validator", actual="another")
+
+    header = decode(Header, proof.header)
+    if header.next_configuration is None or header.height != proof.height:
+        raise RemoteProtocolError("CHAIN-53", expected=f"a reconfiguration at {proof.height}", actual="another block")
+    certified = _unpack_certificate(state, header, proof.signatures)
+    with _refusing("CHAIN-53", expected="a certified block"):
+        require_quorum(state.genesis, known, header, certified.certificate)
+
+    return replace(state, recovery=replace(state.recovery, reconfigurations=(*known, certified)))
 
 
 def apply_recovery_piece(state: ChainState, piece: RecoveryPiece) -> ChainState:
-    """Add a piece of a locked round. After the last piece, continue from this round (CHAIN-21).
-
-    The sender may be unknown so far, because a new log does not show who has joined the chain. So pieces are bounded in
-    memory, and the sender is checked when the round is complete.
+    """Add a piece of a locked round. After the last piece, continue from this round (CHAIN-21, CHAIN-54).
 
     Raises:
-        RemoteProtocolError: The log has reached the round, the piece is not the sender's next one, or the round is not
-            proved.
+        RemoteProtocolError: The log has reached the round, the round is not proved, or the piece is not its sender's
+            next one.
     """
     if piece.height <= state.height:
         raise RemoteProtocolError(
             "CHAIN-21", expected="a round that the log has not reached", actual=f"height {piece.height}"
         )
-
-    # With piece 0, a sender starts again, and its earlier pieces are discarded.
-    earlier_pieces = state.recovery.get(piece.validator, ()) if piece.index > 0 else ()
-    if piece.index != len(earlier_pieces) or not piece.index < piece.count <= MAX_PIECES:
+    if not piece.index < piece.count <= MAX_PIECES:
         raise RemoteProtocolError(
-            "CHAIN-21", expected=f"piece {len(earlier_pieces)}", actual=f"piece {piece.index} of {piece.count}"
+            "CHAIN-21", expected=f"at most {MAX_PIECES} pieces", actual=f"piece {piece.index} of {piece.count}"
         )
-    pieces = (*earlier_pieces, piece.data)
+    if piece.index == 0:
+        return _store_attempt(state, piece, _begin_attempt(state, piece))
 
-    if len(pieces) == piece.count:
-        try:
-            return _continue_from(state, piece, decode(LockedRound, b"".join(pieces)))
-        except VerificationError as error:
-            raise RemoteProtocolError(
-                "CHAIN-21", expected="a round that a quorum has locked", actual=str(error)
-            ) from error
+    attempt = state.recovery.attempts.get(piece.validator, {}).get(piece.header)
+    if attempt is None or attempt.pieces is None or piece.index != len(attempt.pieces) + 1:
+        raise RemoteProtocolError("CHAIN-54", expected="the next piece of a proved round", actual=str(piece.index))
+    _validate_needed(state, attempt.block.header, is_certified=bool(attempt.block.certificate))
 
-    # Only the last piece may be short.
-    is_repeated = state.recovery.get(piece.validator) == pieces
-    if len(piece.data) != PIECE_BYTES or is_repeated:
+    pieces = (*attempt.pieces, piece.data)
+    if piece.index + 1 < piece.count:
+        return _store_attempt(state, piece, replace(attempt, pieces=pieces))
+
+    try:
+        return _continue_from(state, attempt, decode(RoundContent, b"".join(pieces)))
+    except (RemoteProtocolError, VerificationError):
+        # The sender has signed false content. The record is valid and ends the attempt, because a rejected record
+        # changes nothing, so that each copy of it would be decoded again.
+        return _store_attempt(state, piece, replace(attempt, pieces=None))
+
+
+def _validate_needed(state: ChainState, header: Header, *, is_certified: bool) -> None:
+    """Check that a round would take the log forward."""
+    closed = state.closed
+    is_closed_round = closed is not None and closed.template.log_digest == header.log_digest
+    if is_closed_round or (header.height, is_certified) <= max(_get_progress(state), state.recovery.progress):
         raise RemoteProtocolError(
-            "CHAIN-21", expected=f"a new piece of {PIECE_BYTES} bytes", actual=f"{len(piece.data)} bytes"
+            "CHAIN-21", expected="a round that the log has not reached", actual=f"height {header.height}"
         )
-    return _store_pieces(state, piece.validator, pieces)
 
 
-def _store_pieces(state: ChainState, sender: bytes, pieces: tuple[bytes, ...]) -> ChainState:
-    """Store a sender's pieces. If there are too many, evict the senders that have been silent for the longest time."""
-    recovery = dict(state.recovery)
-    recovery.pop(sender, None)  # so that it moves to the end of the order
-    recovery[sender] = pieces
+def _begin_attempt(state: ChainState, piece: RecoveryPiece) -> RecoveryAttempt:
+    """Verify the proof in a round's first piece, and return its sender's attempt without any content yet."""
+    proof = decode(RoundProof, piece.data)
+    header = proof.header
+    is_certified = proof.result is None
+    _validate_needed(state, header, is_certified=is_certified)
 
-    while sum(map(len, recovery.values())) > MAX_PIECES:
-        del recovery[next(iter(recovery))]
-    return replace(state, recovery=recovery)
-
-
-def _continue_from(state: ChainState, piece: RecoveryPiece, locked: LockedRound) -> ChainState:
-    """Verify a locked round whose pieces have all arrived, and return the state right after this round closed.
-
-    Args:
-        state: The state of the log that lacks the round.
-        piece: The last piece, which names the sender and the height.
-        locked: The round that was decoded from the pieces.
-
-    Raises:
-        VerificationError: Quorums have not signed the round and the reconfigurations before it, or its parent or body
-            does not match its header.
-        RemoteProtocolError: The log has already reached the round, the sender may not write it, or its body or core
-            state is invalid.
-    """
-    header = locked.header
-    genesis = state.genesis
-
-    certified_headers = list(locked.reconfigurations)
-    if header.height > 1:  # the parent of block 1 is the genesis, which has no certificate
-        certified_headers.append(locked.parent)
-    # Verification starts from the reconfigurations that this log has already shown, not from the genesis. Otherwise
-    # validators that have since been removed could sign another history, in which they appoint others.
-    reconfigurations = verify_certified_headers(genesis, state.chain, state.reconfigurations, certified_headers)
-
-    require_chain(state.chain, header, header.height)
-    require_quorum(genesis, reconfigurations, header, locked.readys)
-    if locked.certificate:
-        require_quorum(genesis, reconfigurations, header, locked.certificate)
-
-    if not is_behind(state, locked):
-        raise RemoteProtocolError(
-            "CHAIN-21", expected="a round that the log has not reached", actual=f"height {piece.height}"
-        )
-    if header.height != piece.height or piece.validator not in locked.senders:
+    is_named = (piece.height, piece.header) == (header.height, compute_header_digest(header))
+    if not is_named or piece.validator not in _list_senders(header, is_certified=is_certified):
         raise RemoteProtocolError(
             "CHAIN-21", expected=f"round {piece.height} from one of its validators", actual="another"
         )
 
-    block = Block(header, certificate=(), body=decode(Body, locked.body))
-    core = decode_state(locked.core, header.state)
-    recovered = build_closed_state(genesis, reconfigurations, locked.parent, block, core)
+    # A sender's rounds only move forward. It may have several of one height if Kafka was lost twice.
+    for digest, earlier in state.recovery.attempts.get(piece.validator, {}).items():
+        is_repeated = digest == piece.header and bool(earlier.block.certificate) >= is_certified
+        if is_repeated or earlier.block.header.height > header.height:
+            raise RemoteProtocolError("CHAIN-54", expected="a new round of this sender", actual="an earlier one")
 
-    has_closed_same_round = (
-        state.closed is not None and recovered.closed is not None and state.closed.template == recovered.closed.template
-    )
-    if has_closed_same_round:
-        raise RemoteProtocolError(
-            "CHAIN-21", expected="a round that the log has not reached", actual="the closed round"
-        )
-    return recovered
+    known = _get_known(state)
+    with _refusing("CHAIN-21", expected="a round that a quorum has locked"):
+        if proof.result is None:
+            block = _unpack_certificate(state, header, proof.signatures)
+            require_quorum(state.genesis, known, header, block.certificate)
+        else:
+            block = CertifiedHeader(header, certificate=())
+            signers = _unpack_signatures(proof.signatures, len(header.validators))
+            readys = [Ready(state.chain, key, header.height, piece.header, proof.result, item) for key, item in signers]
+            require_quorum(state.genesis, known, header, readys)
+
+        parent = _unpack_certificate(state, proof.parent, proof.parent_signatures)
+        if header.height > 1:  # the parent of block 1 is the genesis, which has no certificate
+            require_quorum(state.genesis, known, parent.header, parent.certificate)
+    return RecoveryAttempt(parent, block)
+
+
+def _store_attempt(state: ChainState, piece: RecoveryPiece, attempt: RecoveryAttempt) -> ChainState:
+    """Store the attempt of a piece's sender, and drop this sender's attempts at lower heights."""
+    attempts = state.recovery.attempts
+    height = attempt.block.header.height
+    kept = {
+        digest: earlier
+        for digest, earlier in attempts.get(piece.validator, {}).items()
+        if earlier.block.header.height == height
+    }
+
+    attempts = attempts | {piece.validator: kept | {piece.header: attempt}}
+    return replace(state, recovery=replace(state.recovery, attempts=attempts))
+
+
+def _continue_from(state: ChainState, attempt: RecoveryAttempt, content: RoundContent) -> ChainState:
+    """Return the state right after a proved round closed.
+
+    Raises:
+        VerificationError: The parent or the body does not match the round's header.
+        RemoteProtocolError: The core state does not match it, or the body is not well formed.
+    """
+    header = attempt.block.header
+    core = decode_state(content.core, header.state)
+    block = Block(header, attempt.block.certificate, decode(Body, content.body))
+    return build_closed_state(state.genesis, _get_known(state), attempt.parent, block, core)

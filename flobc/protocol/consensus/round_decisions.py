@@ -52,6 +52,7 @@ from flobc.protocol.consensus.state import (
     CoreState,
     KnownHeader,
     PendingUpdate,
+    Recovery,
     ScoringRound,
     build_round_view,
     find_oldest_open_base,
@@ -455,7 +456,7 @@ def _close(
 
     template = _build_template(state, next_core, body, closing, backstop, next_configuration)
     closed = ClosedRound(state.params, template, replace(body, evidence=core.evidence))
-    return replace(state, core=next_core, closed=closed, scoring=None, recovery={})
+    return replace(state, core=next_core, closed=closed, scoring=None, recovery=Recovery())
 
 
 def _compute_scheme_state(state: ChainState, body: Body, judged_updates: Lazy) -> bytes:

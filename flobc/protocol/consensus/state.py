@@ -432,6 +432,37 @@ def build_closed_round(block: Block, params: ChainParams) -> ClosedRound:
 
 
 @dataclasses.dataclass(frozen=True)
+class RecoveryAttempt:
+    """A round that a validator has proved, and whose content it is writing to the log (CHAIN-54).
+
+    Attributes:
+        parent: The certified header before the round.
+        block: The round's header. Its certificate is empty if only readys have proved it.
+        pieces: The content so far, or None if it has turned out to be false.
+    """
+
+    parent: CertifiedHeader
+    block: CertifiedHeader
+    pieces: tuple[bytes, ...] | None = ()
+
+
+@dataclasses.dataclass(frozen=True)
+class Recovery:
+    """What a log has shown of later rounds since its own last round closed (CHAIN-21).
+
+    Attributes:
+        reconfigurations: All of the chain's reconfigurations up to the newest proved one, or none.
+        attempts: The rounds that validators are writing, by sender and digest of the header.
+        progress: If the closed round came from a proof or a checkpoint: its height, and whether it is certified. So no
+            other round of this height can replace it before its readys have arrived.
+    """
+
+    reconfigurations: Reconfigurations = ()
+    attempts: dict[bytes, dict[bytes, RecoveryAttempt]] = dataclasses.field(default_factory=dict)
+    progress: tuple[int, bool] = dataclasses.field(default=(0, True), compare=False)
+
+
+@dataclasses.dataclass(frozen=True)
 class ChainState:
     """The state of a chain: its newest certified block, its core state, and the round that is being finished.
 
@@ -444,7 +475,7 @@ class ChainState:
         reconfigurations: The certified headers that prove this configuration, oldest first.
         closed: The round that waits for its certificate, if there is one.
         scoring: The round that validators are assessing. At most one of ``scoring`` and ``closed`` is set.
-        recovery: The pieces of locked rounds that are still incomplete, by sender (CHAIN-21).
+        recovery: What validators have written so far to restore a lost log.
         unseen_trainers: How many trainers a trainer service's part of ``core`` lacks.
     """
 
@@ -456,7 +487,7 @@ class ChainState:
     reconfigurations: Reconfigurations = ()
     closed: ClosedRound | None = None
     scoring: ScoringRound | None = None
-    recovery: dict[bytes, tuple[bytes, ...]] = dataclasses.field(default_factory=dict)
+    recovery: Recovery = dataclasses.field(default_factory=Recovery)
     unseen_trainers: int = 0
 
     @property
@@ -727,6 +758,7 @@ def build_closed_state(
         configuration=configuration,
         reconfigurations=tuple(certified for certified in reconfigurations if certified.header.height < header.height),
         closed=build_closed_round(block, configuration.params),
+        recovery=Recovery(progress=(header.height, bool(block.certificate))),
     )
 
 

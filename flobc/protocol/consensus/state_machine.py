@@ -40,7 +40,7 @@ from flobc.protocol.consensus.cohorts import apply_masking_key
 from flobc.protocol.consensus.erasure import apply_forget, apply_forgotten
 from flobc.protocol.consensus.joins_and_equivocation import apply_evidence, apply_join
 from flobc.protocol.consensus.key_rotation import apply_reading_key
-from flobc.protocol.consensus.log_recovery import apply_recovery_piece
+from flobc.protocol.consensus.log_recovery import apply_reconfiguration_proof, apply_recovery_piece, may_send_pieces
 from flobc.protocol.consensus.presence import GRACE_STEP, apply_grace_timeout, apply_presence
 from flobc.protocol.consensus.reconfiguration import apply_approve
 from flobc.protocol.consensus.round_decisions import close_if_due
@@ -62,6 +62,7 @@ from flobc.protocol.messages import (
     Presence,
     ReadingKey,
     Ready,
+    ReconfigurationProof,
     RecoveryPiece,
     ScoringTimeout,
     Seal,
@@ -169,15 +170,15 @@ def apply_record(state: ChainState, data: bytes) -> ChainState:
     """
     record = _decode_log_record(data)
     _validate_sender(state, record)
-    if state.is_reconfiguring and not isinstance(record, Ready | Seal | RecoveryPiece):
+    if isinstance(record, RecoveryPiece | ReconfigurationProof):
+        # These are no part of any round, and a recovered round has its own position and log digest.
+        return TRANSITIONS[type(record)].apply(state, record)
+    if state.is_reconfiguring and not isinstance(record, Ready | Seal):
         raise RemoteProtocolError(
             "CHAIN-16", expected="a ready or a seal while the configuration changes", actual="another record"
         )
 
     next_state = TRANSITIONS[type(record)].apply(state, record)
-    has_completed_recovery = isinstance(record, RecoveryPiece) and not next_state.recovery
-    if has_completed_recovery:
-        return next_state  # the recovered round has its own position and log digest
 
     # The record is counted before the round can close, because the header names the position of its closing record.
     core = replace(
@@ -223,7 +224,7 @@ class Step:
     @property
     def is_recovery(self) -> bool:
         """Whether this record made the log continue from a later round, without the blocks before it (CHAIN-21)."""
-        return self.broken is None and self.record[0] == _RECOVERY_PIECE and not self.after.recovery
+        return self.broken is None and self.record[0] == _RECOVERY_PIECE and self.after.core is not self.before.core
 
     @property
     def committed(self) -> Block | None:
@@ -278,8 +279,10 @@ def _may_send(state: ChainState, record: Signed) -> bool:
         return True
     if isinstance(record, Approve | ReadingKey):
         return record.sender in state.incoming
+    if isinstance(record, RecoveryPiece):
+        return may_send_pieces(state, record.sender)
     # The transitions of these records check the sender themselves.
-    return isinstance(record, Join | Presence | MaskingKey | Forget | RecoveryPiece)
+    return isinstance(record, Join | Presence | MaskingKey | Forget)
 
 
 def apply_timeout(state: ChainState, timeout: Timeout) -> ChainState:
@@ -357,6 +360,7 @@ TRANSITIONS: Mapping[type[Any], Transition] = {
     Grant: Transition(apply_grant),
     Approve: Transition(apply_approve, ((Phase.OPEN, Phase.CLOSED),)),
     RecoveryPiece: Transition(apply_recovery_piece, ((Phase.OPEN, Phase.CLOSED),)),
+    ReconfigurationProof: Transition(apply_reconfiguration_proof),
     MaskingKey: Transition(apply_masking_key, _FROM_OPEN),
     Endorsement: Transition(apply_endorsement),
     SeedShares: Transition(apply_seed_shares, ((Phase.SCORING, Phase.CLOSED),)),

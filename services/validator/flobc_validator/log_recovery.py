@@ -18,11 +18,17 @@ from flobc.node.chain_followers import Appender, LiveFollower
 from flobc.ports.stores import SealStore
 from flobc.ports.topics import LOG_KEY
 from flobc.protocol.blocks import compute_header_digest
-from flobc.protocol.consensus.log_recovery import MAX_PIECES, PIECE_BYTES, LockedRound, is_behind, split_round
+from flobc.protocol.consensus.log_recovery import (
+    MAX_PIECES,
+    PIECE_BYTES,
+    LockedRound,
+    build_recovery_records,
+    is_behind,
+)
 from flobc.protocol.consensus.state_machine import Step
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.identity import Identity
-from flobc.protocol.messages import Record, Seal, encode_record, sign
+from flobc.protocol.messages import Seal, encode_record
 from flobc.protocol.roles.log_checkpoint import LockKeeper
 from flobc.runtime.event_loop import EventLoop
 
@@ -125,7 +131,7 @@ class LogRecovery:
         return False
 
     def _write_to_log(self, locked_round: LockedRound) -> None:
-        """Append a stored round to the log: its signed pieces, the readys that locked it, and any seals.
+        """Append a stored round to the log: its proofs and pieces, the readys that locked it, and any seals.
 
         This is needed if Kafka has lost records, or if the validator now uses a different Kafka cluster.
         """
@@ -136,13 +142,9 @@ class LogRecovery:
             locked_round.header.height,
         )
 
-        pieces = split_round(self._follower.state.chain, self._identity.public_key, locked_round)
-        records: list[Record] = [sign(piece, self._identity) for piece in pieces]
-        records += locked_round.readys
-        records += locked_round.certificate
-
         # The records keep their order, so the last answer marks the end of this attempt. If any record is lost, the log
         # still lacks the round, and ``restore_log`` writes all of them again.
+        records = build_recovery_records(self._identity, locked_round)
         answers = [self._log.append(LOG_KEY, encode_record(record)) for record in records]
         answers[-1].add_done_callback(self._on_answer)
 
