@@ -90,8 +90,8 @@ class TrainerContext:
 class UpdateMaker:
     """Makes a trainer's updates and releases them. This class is honest; experiments replace it by a subclass."""
 
-    def wants(self, duty: Train) -> bool:
-        """Return whether the trainer starts this training."""
+    def takes_part(self) -> bool:
+        """Return whether the trainer trains at all. If not, it leaves the chain."""
         return True
 
     def prepare(self, training: Training) -> Training:
@@ -318,13 +318,9 @@ class TrainerNode:
             return False
         self._last_inputs = duty_inputs
 
-        # An honest trainer is always willing to train. In an experiment, a trainer may skip trainings.
-        duties = self._get_duties()
-        is_willing = all(self._spec.maker.wants(duty) for duty in duties if isinstance(duty, Train))
-        if is_willing:
-            self._correct_status()
+        self._correct_status()
 
-        for duty in duties:
+        for duty in self._get_duties():
             if isinstance(duty, Publish) and isinstance(duty.message, Join | MaskingKey):
                 record = encode_record(sign(duty.message, self._spec.identity))
                 has_state_changed = self._environment.follower.publish(record)
@@ -371,6 +367,9 @@ class TrainerNode:
         if self.has_finished:
             if not entry.status.has_left:
                 self.announce(Status.FINISHED)
+        elif not self._spec.maker.takes_part():
+            if not entry.status.has_left:
+                self.announce(Status.STOPPED)
         elif max_updates is not None and max(self._role.updates, entry.updates) >= max_updates:
             # A restarted service announces that it is present, even if the newest block shows that it has left.
             has_returned = self._last_presence is not None and self._last_presence.status is Status.PRESENT
@@ -387,7 +386,7 @@ class TrainerNode:
         A running training is abandoned if its base is too old, or if a block already contains an update of this trainer
         from that base. Several updates from one base count only if they are decided in the same round.
         """
-        if not self._spec.maker.wants(duty) or duty.base_height == self._diverged_base or self._exceeds_budget(duty):
+        if not self._spec.maker.takes_part() or duty.base_height == self._diverged_base or self._exceeds_budget(duty):
             return False
 
         running_duty = self._running_duty

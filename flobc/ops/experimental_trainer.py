@@ -57,9 +57,9 @@ class SlowMaker(UpdateMaker):
         self.wait(max(0.0, started_s + self.factor * (ended_s - started_s) - time.monotonic()))
         return self.inner.make(duty, training, base, trained)
 
-    def wants(self, duty: Train) -> bool:
-        """Return whether ``inner`` starts this training."""
-        return self.inner.wants(duty)
+    def takes_part(self) -> bool:
+        """Return whether ``inner`` trains at all."""
+        return self.inner.takes_part()
 
     def prepare(self, training: Training) -> Training:
         """Return the training that ``inner`` runs."""

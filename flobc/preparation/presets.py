@@ -26,6 +26,7 @@ _PUBLISHED = {
     "trainers": 7,
     "validators": 3,
     "weight_by": "equal",
+    "min_attendance": "0%",
     "server_optimizer": "none",
     "encryption": False,
 }

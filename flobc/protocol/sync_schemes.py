@@ -4,6 +4,9 @@ Theory of operation: after every record of the log, ``decide`` returns whether t
 ``get_timer_ms`` returns how long the current timer runs. Both functions read only a ``RoundView`` and keep no state, so
 validators that have read the same records get the same answers.
 
+*Enough updates.* Whatever the scheme, a round closes only if ``has_enough`` holds: it has ``min_updates`` decided
+updates, and updates of enough of the trainers that are due (``consensus/due_trainers.py``).
+
 *Steps.* A round begins at step 0. A step ends when its timer has expired for a quorum of validators. Each of these
 validators reports this in a signed Timeout. Step 0 lasts one round timeout. Under ``ssp``, step 1 can be an extension.
 Any later step closes the round at once if enough updates were decided when it began. Otherwise no timer runs until
@@ -80,6 +83,14 @@ class SyncParams:
     min_updates: int = declare(
         1, "fewest updates with which a round closes, and from which a step is made", minimum=1, maximum=_MAX_COUNT
     )
+    # Two thirds, rounded down so that 2 of 3 are enough. If fewer than a third of the trainers attack, most of any two
+    # thirds are honest. A higher share would not let a chain lose a third of its trainers (ADR 105).
+    min_attendance_ppm: int = declare(
+        666_666,
+        "share of the established trainers that have not left whose updates a round needs, even after its deadline; at "
+        "most the share for which bap, adaptive or a plug-in waits",
+        maximum=PPM,
+    )
     liveness_rounds: int = declare(
         5,
         "number of rounds that a trainer may miss and still be active; rounds wait for it only while it runs",
@@ -155,25 +166,26 @@ class RoundView:
         decided_trainers: The trainers with a decided update in this round.
         decided_updates: The number of decided updates.
         step: How many timers of this round have expired.
-        decided_at_step: The number of decided updates when ``step`` began. If it is high enough, the deadline closes
-            the round.
+        had_enough_at_step: Whether the round had enough updates when ``step`` began. If so, the deadline closes it.
         finished_at_step: The number of finished trainers when ``step`` began. It determines how long ``ssp`` extends
             the round.
         arrivals_ms: How long the first update of each trainer in the last block took to arrive; only for ``adaptive``
             and plug-ins.
         known: The other values of the scheme's context.
         rule_state: The state of a plug-in when the round began.
+        due: The trainers of which enough must have a decided update, whether the round waits for them or not.
     """
 
     active: tuple[bytes, ...]
     decided_trainers: tuple[bytes, ...] = ()
     decided_updates: int = 0
     step: int = 0
-    decided_at_step: int = 0
+    had_enough_at_step: bool = False
     finished_at_step: int = 0
     arrivals_ms: tuple[int, ...] = ()
     known: Mapping[str, object] = field(default_factory=dict, compare=False, repr=False)
     rule_state: bytes = b""
+    due: tuple[bytes, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -186,6 +198,7 @@ class SyncScheme:
         closing: The reason that a block states if the target closed its round.
         is_lockstep: Whether a trainer has only one update per base, which must not be late.
         extends: Whether step 1 is an extension for the trainers that have not finished.
+        reads_ratio: Whether a round may close with ``majority_ratio_ppm`` of the trainers.
         reads_arrivals: Whether ``get_target`` needs ``arrivals_ms``, which takes time to compute.
     """
 
@@ -193,6 +206,7 @@ class SyncScheme:
     closing: str = "majority"
     is_lockstep: bool = False
     extends: bool = False
+    reads_ratio: bool = False
     reads_arrivals: bool = False
 
 
@@ -212,8 +226,8 @@ def _wait_for_fastest(context: Context) -> int:
 _SCHEMES = {
     "bsp": SyncScheme(_wait_for_all, "complete", is_lockstep=True),
     "ssp": SyncScheme(_wait_for_all, "complete", extends=True),
-    "bap": SyncScheme(_wait_for_majority),
-    "adaptive": SyncScheme(_wait_for_fastest, reads_arrivals=True),
+    "bap": SyncScheme(_wait_for_majority, reads_ratio=True),
+    "adaptive": SyncScheme(_wait_for_fastest, reads_ratio=True, reads_arrivals=True),
 }
 _PLUGIN = SyncScheme(None, reads_arrivals=True)
 
@@ -228,15 +242,46 @@ def decide(params: SyncParams, view: RoundView) -> str | None:
 
     Return None if it stays open.
     """
-    if not _has_enough(params, view.decided_updates):
+    if not has_enough(params, view):
         return None
     if _is_count_reached(params, view):
         return get_scheme(params).closing
 
     is_past_deadline = view.step > 0 and not _is_extended(params, view)
-    if is_past_deadline and _has_enough(params, view.decided_at_step):
+    if is_past_deadline and view.had_enough_at_step:
         return "deadline"
     return None
+
+
+def has_enough(params: SyncParams, view: RoundView) -> bool:
+    """Return whether the round has enough decided updates to close with a step (SYNC-2, SYNC-30)."""
+    if view.decided_updates < params.min_updates:
+        return False
+    return count_finished(view.due, view.decided_trainers) >= count_needed_in_round(params, view)
+
+
+def count_needed(params: SyncParams, num_due: int) -> int:
+    """Return of how many among this many due trainers a round needs an update; a plug-in may ask for fewer (SYNC-30).
+
+    >>> [count_needed(SyncParams(), num_due) for num_due in (2, 3, 10)]
+    [2, 2, 7]
+    """
+    share_ppm = params.min_attendance_ppm
+    if get_scheme(params).reads_ratio:
+        share_ppm = min(share_ppm, params.majority_ratio_ppm)
+    return divide_up(num_due * share_ppm, PPM)
+
+
+def count_needed_in_round(params: SyncParams, view: RoundView) -> int:
+    """Return of how many of its due trainers this round needs an update (SYNC-30).
+
+    If a plug-in waits for only a share of the awaited trainers, this share of the due ones is enough, as under ``bap``.
+    """
+    num_needed = count_needed(params, len(view.due))
+    target = None if params.scheme in SCHEMES else get_target(params, view)
+    if target is None:
+        return num_needed
+    return min(num_needed, divide_up(len(view.due) * target, len(view.active)))
 
 
 def get_timer_ms(params: SyncParams, view: RoundView) -> int | None:
@@ -246,25 +291,25 @@ def get_timer_ms(params: SyncParams, view: RoundView) -> int | None:
     """
     if _is_extended(params, view):
         return max(1, params.round_timeout_ms * _count_unfinished_at_step(view) // len(view.active))
-    if view.step == 0 or _has_enough(params, view.decided_updates):
+    if view.step == 0 or has_enough(params, view):
         return params.round_timeout_ms
     return None
 
 
-def advance_step(view: RoundView) -> RoundView:
+def advance_step(params: SyncParams, view: RoundView) -> RoundView:
     """Return the view after a quorum of Timeouts has ended the current step."""
     return replace(
         view,
         step=view.step + 1,
-        decided_at_step=view.decided_updates,
+        had_enough_at_step=has_enough(params, view),
         finished_at_step=count_finished(view.active, view.decided_trainers),
     )
 
 
-def count_finished(active: tuple[bytes, ...], decided_trainers: tuple[bytes, ...]) -> int:
-    """Return the number of active trainers with at least one decided update in this round."""
+def count_finished(trainers: tuple[bytes, ...], decided_trainers: tuple[bytes, ...]) -> int:
+    """Return how many of ``trainers`` have at least one decided update in this round."""
     decided = frozenset(decided_trainers)
-    return sum(trainer in decided for trainer in active)
+    return sum(trainer in decided for trainer in trainers)
 
 
 def get_oldest_base(params: SyncParams, head_height: int) -> int:
@@ -291,10 +336,6 @@ def compute_discount(params: SyncParams, staleness: int) -> int:
     It is 1/(1 + staleness), or 1 if the params do not discount late updates.
     """
     return _ONE if params.late_at_full_weight else _ONE // (1 + staleness)
-
-
-def _has_enough(params: SyncParams, decided_updates: int) -> bool:
-    return decided_updates >= params.min_updates
 
 
 def get_target(params: SyncParams, view: RoundView) -> int | None:

@@ -52,7 +52,7 @@ def play(
             break
         if event == EXPIRE and decision.timer is None:
             continue
-        view = advance_step(view) if event == EXPIRE else after_decided(view, TRAINERS[event])
+        view = advance_step(params, view) if event == EXPIRE else after_decided(view, TRAINERS[event])
         history.append((view, decide(params, view)))
     return history
 

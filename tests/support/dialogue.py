@@ -355,6 +355,7 @@ class Chain:
             if self.state.is_open:
                 self.votes(update, *[score] * self.state.quorum)
         while self.state.is_open:
+            assert self.state.core.step < 3, "the round has too few updates to close"
             self.expire()
 
     def commit(self, model: bytes | None = None, **changes: Any) -> Block:

@@ -53,12 +53,12 @@ def decide(params: SyncParams, view: RoundView) -> Open | Close:
     return Open(None if duration_ms is None else Timer(view.step, duration_ms))
 
 
-def after(view: RoundView, event: str) -> RoundView:
+def after(params: SyncParams, view: RoundView, event: str) -> RoundView:
     """The view after "open", "decide" (one more trainer's update) or "expire" (a quorum of Timeouts)."""
     if event == "decide":
         count = len(view.decided_trainers) + 1
         return replace(view, decided_trainers=TRAINERS[:count], decided_updates=view.decided_updates + 1)
-    return advance_step(view) if event == "expire" else view
+    return advance_step(params, view) if event == "expire" else view
 
 
 def play(params: SyncParams, events: list[str]) -> list[str]:
@@ -71,7 +71,7 @@ def play(params: SyncParams, events: list[str]) -> list[str]:
         if isinstance(decision, Close) or (event == "expire" and decision.timer is None):
             cells.append("")
             continue
-        view = after(view, event)
+        view = after(params, view, event)
         decision = decide(params, view)
         cells.append(describe(decision))
     return cells

@@ -20,6 +20,7 @@ from flobc.protocol.identity import validate_public_key
 from flobc.protocol.masking import MAX_EXPONENT, Cohort, CohortTrainer, decode_peak
 from flobc.protocol.messages import MaskingKey
 from flobc.protocol.params import MAX_MASKING_TRAINERS, ChainParams
+from flobc.protocol.sync_schemes import has_enough
 from flobc.protocol.trust import WEIGHT_ONE, Standing, compute_weights, get_agreed_sizes
 
 LEVELS = 2**15 - 1 - MAX_MASKING_TRAINERS
@@ -66,7 +67,7 @@ def needs_new_cohort(state: ChainState) -> bool:
     """Return whether the open round must close without a step, so that a new cohort can be drawn (MASK-4).
 
     The cohort fixes the masking keys of a round, and a member that restarts announces a new key. The round is given up
-    if the next cohort would be usable, and this one either lacks a trainer that it needs, or has too few validators
+    if the next cohort could make a step, and this one either lacks a trainer that it needs, or has too few validators
     with unchanged keys to unmask the sum.
     """
     core = state.core
@@ -84,14 +85,15 @@ def needs_new_cohort(state: ChainState) -> bool:
         key for key, entry in core.trainers.items() if key in running_members or not entry.status.is_absent
     }
 
-    min_updates = state.params.sync.min_updates
-    is_next_usable = (
-        len(present_trainers & core.masking_keys.keys()) >= min_updates and len(keyed_validators) >= state.quorum
-    )
-    if not is_next_usable:
+    sync = state.params.sync
+    next_trainers = tuple(sorted(present_trainers & core.masking_keys.keys()))
+    best_view = replace(state.round_view, decided_trainers=next_trainers, decided_updates=len(next_trainers))
+    can_next_succeed = has_enough(sync, best_view) and len(keyed_validators) >= state.quorum
+    if not can_next_succeed:
         return False
 
-    gains_needed_trainer = len(decided_trainers) < min_updates and not members_with_new_key.isdisjoint(core.trainers)
+    has_new_trainer = not members_with_new_key.isdisjoint(core.trainers)
+    gains_needed_trainer = has_new_trainer and not has_enough(sync, state.round_view)
     can_still_unmask = len(keyed_validators - members_with_new_key) >= state.quorum
     if can_still_unmask and not gains_needed_trainer:
         return False

@@ -40,6 +40,7 @@ from flobc.protocol.blocks import (
 )
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.cohorts import draw_cohort, needs_new_cohort
+from flobc.protocol.consensus.due_trainers import can_sample
 from flobc.protocol.consensus.key_rotation import update_recipients
 from flobc.protocol.consensus.presence import update_statuses
 from flobc.protocol.consensus.reconfiguration import carry_out, is_confirmed, is_due
@@ -61,7 +62,7 @@ from flobc.protocol.consensus.state import (
 )
 from flobc.protocol.consensus.state_proofs import StateTree
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
-from flobc.protocol.consensus.trainer_sampling import Selection, draw_next_sample
+from flobc.protocol.consensus.trainer_sampling import Selection, compute_seed, draw_next_sample
 from flobc.protocol.consensus.trust_credit import credit_round
 from flobc.protocol.consensus.unmasking import can_open, leave_masked, start_unmasking
 from flobc.protocol.consensus.update_weights import clip, hold_back, raise_noise_norm, weigh
@@ -71,7 +72,7 @@ from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.messages import Fault, UpdateHeader
 from flobc.protocol.parameter_fields import PPM, compute_lower_median
 from flobc.protocol.score_by_loss_or_accuracy import compute_tolerance
-from flobc.protocol.sync_schemes import SCHEMES, ask_scheme, compute_discount, decide, is_base_allowed
+from flobc.protocol.sync_schemes import SCHEMES, ask_scheme, compute_discount, decide, has_enough, is_base_allowed
 
 MAX_NORM = 2**64 - 1
 
@@ -95,7 +96,7 @@ def close_if_due(state: ChainState) -> ChainState:
 
     # Without this, a chain whose trainers are gone, or whose params ask too much, could never be repaired.
     is_past_deadline = state.core.step > 0
-    is_stuck = is_past_deadline and state.round_view.decided_updates < state.params.sync.min_updates
+    is_stuck = is_past_deadline and not has_enough(state.params.sync, state.round_view)
     if is_stuck and is_confirmed(state):
         return _close_empty(state, Closing.RECONFIGURATION)
     if _has_undrawn(state) and (is_stuck or _are_all_absent(state)):  # SYNC-19
@@ -397,7 +398,7 @@ def _open_next_round(state: ChainState, core: CoreState, body: Body) -> CoreStat
         timeouts=(),
         grace_timeouts=(),
         step=0,
-        decided_at_step=0,
+        had_enough_at_step=False,
         finished_at_step=0,
         joins=0,
         evidence=(),
@@ -449,7 +450,7 @@ def _close(
     configuration_in_force = next_configuration or state.configuration
     # If a round reached its deadline without any decision, the next one draws all trainers (SYNC-19).
     draws_all = closing is Closing.DEADLINE and not body.decisions
-    seed = None if draws_all else core.log_digest
+    seed = None if draws_all else compute_seed(state.chain, next_core.height)
     next_core = update_recipients(state, next_core, configuration_in_force.validators)
     next_core = _draw_trainers(next_core, configuration_in_force, seed, judged_updates)
     next_core = draw_cohort(next_core, configuration_in_force, body)
@@ -472,7 +473,10 @@ def _compute_scheme_state(state: ChainState, body: Body, judged_updates: Lazy) -
 def _draw_trainers(
     core: CoreState, configuration: Configuration, seed: bytes | None, judged_updates: Lazy
 ) -> CoreState:
-    """Return the core state of the next round with its sample of trainers (SYNC-17)."""
+    """Return the core state of the next round with its sample of trainers (SYNC-17, SYNC-31)."""
+    if configuration.params.sync.draws_samples and not can_sample(configuration.params, core.trust, core.trainers):
+        seed = None
+
     selection = Selection(
         configuration.params.sync.selection,
         core.selection_state,

@@ -43,9 +43,10 @@ from flobc.protocol.blocks import (
 )
 from flobc.protocol.certificates import find_configuration, get_configured_at
 from flobc.protocol.configuration import Configuration, Plan, get_first_configuration
+from flobc.protocol.consensus.due_trainers import list_due_trainers, select_drawn
 from flobc.protocol.consensus.rule_inputs import describe_arrivals, describe_trainers
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
-from flobc.protocol.consensus.trainer_sampling import draw_next_sample, is_available
+from flobc.protocol.consensus.trainer_sampling import compute_seed, draw_next_sample, is_available
 from flobc.protocol.context import Lazy
 from flobc.protocol.encoding import (
     I64,
@@ -194,7 +195,7 @@ class CoreState:
         reports: Each validator's report on the model from which the open round starts.
         timeouts: The validators whose timer for the current step has expired (ROUND-17).
         step: How many timers of the open round have expired for a quorum.
-        decided_at_step: How many updates were decided when this step began.
+        had_enough_at_step: Whether the open round had enough decided updates when this step began.
         finished_at_step: How many awaited trainers had a decided update when this step began.
         joins: How many trainers have joined in the open round.
         invitations: How often each invitation was used, by its key.
@@ -240,7 +241,7 @@ class CoreState:
     reports: dict[Key, BaseReport] = dataclasses.field(default_factory=dict)
     timeouts: tuple[Key, ...] = ()
     step: U32 = 0
-    decided_at_step: U32 = 0
+    had_enough_at_step: bool = False
     finished_at_step: U32 = 0
     joins: U32 = 0
     invitations: dict[Key, U32] = dataclasses.field(default_factory=dict)
@@ -553,6 +554,14 @@ class ChainState:
         return decide(self.params.sync, self.listed_view) is not None
 
     @functools.cached_property
+    def due_trainers(self) -> tuple[bytes, ...]:
+        """The trainers that are due in the open round, in ascending order of key (SYNC-29, SYNC-31)."""
+        core = self.core
+        due_trainers = list_due_trainers(core.trust, core.trainers)
+        sample = core.samples.get(core.height)
+        return due_trainers if sample is None else select_drawn(self.params, core.trainers, due_trainers, sample)
+
+    @functools.cached_property
     def overdue(self) -> tuple[bytes, ...]:
         """The awaited trainers that missed a deadline and have not answered yet (SYNC-25)."""
         trainers = self.core.trainers
@@ -579,7 +588,7 @@ def build_round_view(state: ChainState, decided_headers: Sequence[UpdateHeader])
         decided_trainers=tuple(sorted(trainers)),
         decided_updates=len(decided_headers),
         step=state.core.step,
-        decided_at_step=state.core.decided_at_step,
+        had_enough_at_step=state.core.had_enough_at_step,
         finished_at_step=state.core.finished_at_step,
         arrivals_ms=last_body.arrivals_ms if get_scheme(state.params.sync).reads_arrivals else (),
         known={
@@ -588,6 +597,7 @@ def build_round_view(state: ChainState, decided_headers: Sequence[UpdateHeader])
             "trainers": Lazy(describe_trainers, state.core.trust, state.core.trainers),
         },
         rule_state=state.core.scheme_state,
+        due=state.due_trainers,
     )
 
 
@@ -696,7 +706,7 @@ def build_initial_state(genesis: Genesis) -> ChainState:
         trainers=trainers,
         norm_bounds={0: genesis.params.aggregation.norm_cap},
         recipients={0: genesis.validators},
-        samples=draw_next_sample(genesis.params, trainers, samples={}, base=0, seed=chain),
+        samples=draw_next_sample(genesis.params, trainers, samples={}, base=0, seed=compute_seed(chain, 0)),
         cohort=build_first_cohort(genesis.model) if get_protection(genesis.params) is MASKED else None,
     )
 

@@ -314,11 +314,11 @@ def apply_timeout(state: ChainState, timeout: Timeout) -> ChainState:
     if len(timeouts) < state.quorum:
         return replace(state, core=replace(core, timeouts=timeouts))
 
-    view = advance_step(state.round_view)
+    view = advance_step(state.params.sync, state.round_view)
     core = replace(
         core,
         step=view.step,
-        decided_at_step=view.decided_at_step,
+        had_enough_at_step=view.had_enough_at_step,
         finished_at_step=view.finished_at_step,
         timeouts=(),
     )

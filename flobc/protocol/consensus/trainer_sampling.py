@@ -1,16 +1,17 @@
 """Partial participation: which trainers are drawn for a round (SYNC-17 to SYNC-19).
 
-Theory of operation: when a round closes, each trainer gets a *rank*: the hash of its key and of a seed from the
-log. The available trainers with the lowest ranks are the sample for the next round. The sample is part of the state to
-which the block commits, so a trainer learns from the certified head whether it is drawn, and validators ignore all
-other updates. A plug-in can choose among the available trainers instead, from the second round on (SYNC-28).
+Theory of operation: when a round closes, each trainer gets a *rank*: the hash of its key, the chain and the height. The
+available trainers with the lowest ranks are the sample for the next round. The sample is part of the state to which the
+block commits, so a trainer learns from the certified head whether it is drawn, and validators ignore all other updates.
+A plug-in can choose among the available trainers instead, from the second round on (SYNC-28).
 
 A trainer that misses several rounds for which it was drawn is no longer *available*, and takes no place in the sample.
 It is still drawn, in addition, whenever its rank is low enough. So it can return, but no round waits for it. The same
-holds for an absent trainer (``presence.py``).
+holds for a trainer that has left or missed a deadline (``presence.py``).
 
 If a whole sample delivers too little, the next one has all trainers. That round waits as long as it takes, so slow
-trainers cannot cause an endless row of empty blocks.
+trainers cannot cause an endless row of empty blocks. A sample also has all trainers if too few of those that are due
+can take a place in it (``due_trainers.py``).
 
 The share of drawn trainers is the C of FedAvg (McMahan and others, AISTATS 2017, arXiv 1602.05629, algorithm 1).
 """
@@ -24,6 +25,7 @@ from collections.abc import Collection, Mapping, Sequence
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.context import Context
 from flobc.protocol.encoding import tagged
+from flobc.protocol.messages import Status
 from flobc.protocol.parameter_fields import PPM, divide_up
 from flobc.protocol.params import ChainParams
 from flobc.protocol.plugin_rules import build_rule_error, call_rule
@@ -39,6 +41,19 @@ def is_available(params: ChainParams, entry: TrainerEntry) -> bool:
     """
     is_known = entry.by_genesis or params.admission.mode == "invite" or entry.last_norm is not None
     return is_known and entry.missed < params.sync.liveness_rounds
+
+
+def takes_place(params: ChainParams, entry: TrainerEntry) -> bool:
+    """Return whether a trainer counts towards the size of a sample that has it (SYNC-17)."""
+    return entry.status is Status.PRESENT and is_available(params, entry)
+
+
+def compute_seed(chain: bytes, base: int) -> bytes:
+    """Return the seed of the sample for a base (SYNC-17).
+
+    It has nothing from the log. The broker orders the log, so it could try seeds until its own trainers are drawn.
+    """
+    return hashlib.sha256(tagged("SampleSeed", chain + base.to_bytes(8, "big"))).digest()
 
 
 def count_sample(sync: SyncParams, available: int) -> int:
@@ -104,12 +119,10 @@ def draw_sample(
     prefix = tagged("Sample", seed)
     ranked_trainers = sorted(trainers, key=lambda key: hashlib.sha256(prefix + key).digest())
 
-    active_trainers = tuple(
-        key for key in ranked_trainers if is_available(params, trainers[key]) and not trainers[key].status.is_absent
-    )
+    active_trainers = tuple(key for key in ranked_trainers if takes_place(params, trainers[key]))
     chosen_trainers = (selection or Selection()).select(params.sync, active_trainers, int.from_bytes(seed[:4]))
 
-    # Unavailable and absent trainers are drawn in addition, so that they can return. They must rank before the first
+    # All other trainers are drawn in addition, so that they can return. They must rank before the first
     # active trainer that a uniform sample of this size would leave out.
     cutoff = (
         ranked_trainers.index(active_trainers[len(chosen_trainers)])
@@ -135,7 +148,7 @@ def draw_next_sample(
         trainers: All admitted trainers.
         samples: The earlier samples, by base height.
         base: The height of the block from which the next round starts.
-        seed: A digest from the log. With None, the new sample has all trainers (SYNC-19).
+        seed: The result of ``compute_seed``. With None, the new sample has all trainers (SYNC-19).
         selection: The rule that chooses among the available trainers. The default is uniform.
     """
     if not params.sync.draws_samples:

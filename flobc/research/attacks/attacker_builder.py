@@ -81,7 +81,7 @@ class _AttackingMaker(UpdateMaker):
     get_knowledge: GetKnowledge | None
     common_examples: CommonExamples | None
 
-    def wants(self, duty: Train) -> bool:
+    def takes_part(self) -> bool:
         return not self.attack.is_absent
 
     def prepare(self, training: Training) -> Training:

@@ -331,7 +331,7 @@ class Zero(Attack):
 
 @dataclass(frozen=True)
 class Absent(Attack):
-    """Publishes nothing. The other trainers keep their shards, so this is the baseline for every other attack."""
+    """Leaves at the start. The other trainers keep their shards, so this is the baseline for every other attack."""
 
     is_absent: ClassVar[bool] = True
 

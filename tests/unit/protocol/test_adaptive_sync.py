@@ -87,7 +87,7 @@ def test_a_smaller_federation_is_waited_for_only_as_far_as_it_goes():
 
 def test_the_deadline_ends_the_wait_for_missing_trainers():
     """SYNC-6."""
-    assert decide(ADAPTIVE, advance_step(view(2))) == Close("deadline")
+    assert decide(ADAPTIVE, advance_step(ADAPTIVE, view(2))) == Close("deadline")
 
 
 def test_without_arrival_times_the_target_is_never_zero():

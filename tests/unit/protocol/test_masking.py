@@ -304,7 +304,7 @@ def test_a_header_states_no_norm_and_a_plain_one_does_not_count(chain):
 
 def test_weights_follow_the_levels_and_few_updates_make_a_shorter_step():
     """MASK-8."""
-    chain = MaskedChain(trainers=6).record_keys()
+    chain = MaskedChain(trainers=6, min_attendance_ppm=0).record_keys()
     fix_list(chain, 0, 1, 2)  # with 600 of 2,100 examples, and so less than half
     shares = [item.share / 2**20 for item in finish(chain).body.decisions]
     assert shares == pytest.approx([100 / 1050, 200 / 1050, 300 / 1050], abs=1e-4)

@@ -109,7 +109,7 @@ def test_rounds_wait_for_a_trainer_that_returns_after_a_long_time():
 @pytest.mark.parametrize("scheme", SCHEMES)
 def test_a_fast_trainer_cannot_close_a_round_alone_after_the_others_were_slow(scheme):
     """SYNC-25: trainer 1 answers, and trainer 2 is dead."""
-    chain = start(scheme, validators=4)
+    chain = start(scheme, validators=4, min_attendance_ppm=0)
     assert chain.play_round(0).header.closing is Closing.DEADLINE
     deliver(chain, 0)
     chain.announce(1, Status.PRESENT)
@@ -128,7 +128,7 @@ def test_a_fast_trainer_cannot_close_a_round_alone_after_the_others_were_slow(sc
 
 def test_an_update_during_the_scoring_phase_has_missed_the_deadline():
     """SYNC-25: no block judges such an update, so it must not make rounds wait for its trainer for ever."""
-    chain = Chain(1, 2, build_joint_params(liveness_rounds=2))
+    chain = Chain(1, 2, build_joint_params(liveness_rounds=2, min_attendance_ppm=0))
     chain.announce(1, Status.STOPPED)
     chain.announce(1, Status.PRESENT)
     closings = []
@@ -144,7 +144,7 @@ def test_an_update_during_the_scoring_phase_has_missed_the_deadline():
 
 def test_a_trainer_that_returns_during_the_scoring_phase_has_missed_no_deadline():
     """SYNC-25."""
-    chain = Chain(1, 3, build_joint_params())
+    chain = Chain(1, 3, build_joint_params(min_attendance_ppm=0))
     chain.announce(1, Status.STOPPED)
     chain.fix_updates(chain.update(0))
     chain.announce(1, Status.PRESENT)
@@ -157,7 +157,7 @@ def test_leaving_changes_no_weight_clip_or_trust():
     """SYNC-23, AGG-W2, AGG-W3, AGG-W10: the trainer that stays gets what it gets if the others are only silent."""
     outcomes = []
     for leaving in ((), (1, 2, 3)):
-        chain = Chain(1, 4, build_joint_params())
+        chain = Chain(1, 4, build_joint_params(min_attendance_ppm=0))
         chain.fix_updates()
         while chain.state.scoring is not None:
             chain.assess({1: -0.5})

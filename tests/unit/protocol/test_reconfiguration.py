@@ -173,7 +173,7 @@ def test_a_validator_that_never_starts_does_not_stop_the_chain() -> None:
 
 def test_new_validators_can_read_every_update_that_they_may_have_to_judge() -> None:
     """CHAIN-15, CHAIN-16, PRIV-6: so the change drops no update. They can read no update from before the plan."""
-    chain = EncryptedChain(max_staleness=3)
+    chain = EncryptedChain(max_staleness=3, min_attendance_ppm=0)
     chain.play_round()
     plan = chain.build_plan([*chain.validators, *NEWCOMERS[:3]])
     chain.confirm(plan)
@@ -243,7 +243,7 @@ def test_invalid_only_readys_and_seals_count_while_the_change_waits_for_its_cert
 
 def test_a_chain_without_enough_updates_is_repaired_at_its_deadline() -> None:
     """CHAIN-16: the block uses no update, because ``min_updates`` may keep a single one from being revealed."""
-    chain = ChangingChain(params=build_params(min_updates=3))
+    chain = ChangingChain(params=build_params(min_updates=3, min_attendance_ppm=0))
     chain.votes(chain.update(0), 0, 0, 0)
     chain.expire()
     assert chain.state.closed is None

@@ -427,7 +427,7 @@ def test_a_seal_may_close_the_next_round_at_once():
 
 def test_a_block_says_how_it_closed_and_what_the_validators_saw():
     """ROUND-12: the medians of the reports on the model that the round started from."""
-    chain = Chain()
+    chain = Chain(params=build_params(min_attendance_ppm=0))
     for validator, loss in enumerate((40, 10, 30, 20)):
         chain.report(validator, loss, metric=loss * 10)
     header = chain.play_round().header

@@ -57,7 +57,7 @@ def test_only_the_sample_trains_and_it_makes_a_whole_step() -> None:
 
 def test_a_silent_sample_is_replaced_and_silent_trainers_lose_their_places() -> None:
     """SYNC-18, SYNC-19. Only trainer 0 runs."""
-    chain = build_chain(liveness_rounds=2)
+    chain = build_chain(liveness_rounds=2, min_attendance_ppm=0)
     for _ in range(30):
         if 0 in list_drawn(chain):
             block = chain.play_round(0)

@@ -69,7 +69,7 @@ def test_count_conditions_need_an_active_trainer(params):
     """SYNC-3, SYNC-4: in an open chain no trainer is active at first, and a deadline closes."""
     nobody_active = view(0, 1, active=())
     assert decide(params, nobody_active) == Open(Timer(0, 1000))
-    assert decide(params, advance_step(nobody_active)) == Close("deadline")
+    assert decide(params, advance_step(params, nobody_active)) == Close("deadline")
 
 
 @pytest.mark.parametrize("params", ALL)
@@ -78,7 +78,7 @@ def test_no_condition_closes_with_too_few_updates(params):
     params = replace(params, min_updates=6)
     everybody = view(0, 1, 2, 3, updates=5)
     assert decide(params, everybody) == Open(Timer(0, 1000))
-    assert decide(params, advance_step(everybody)) == Open(None)
+    assert decide(params, advance_step(params, everybody)) == Open(None)
     assert isinstance(decide(params, replace(everybody, decided_updates=6)), Close)
 
 
@@ -96,49 +96,49 @@ def test_majority_is_rounded_up(ratio_ppm, needed):
 @pytest.mark.parametrize("params", [BSP, BAP])
 def test_deadline_closes_with_what_is_there(params):
     """SYNC-6: one dead trainer stalls no round."""
-    assert decide(params, advance_step(view(0))) == Close("deadline")
+    assert decide(params, advance_step(params, view(0))) == Close("deadline")
 
 
 @pytest.mark.parametrize("params", ALL)
 def test_deadline_needs_an_expiry(params):
     """SYNC-5: a round may open with updates decided, by votes that came in after the last one closed."""
-    opened = view(0, decided_at_step=1, finished_at_step=1)
+    opened = view(0, had_enough_at_step=True, finished_at_step=1)
     assert decide(params, opened) == Open(Timer(0, 1000))
 
 
 @pytest.mark.parametrize(("finished", "duration_ms"), [(0, 1000), (1, 750), (2, 500), (3, 250)])
 def test_extension_is_the_unfinished_share_of_a_period(finished, duration_ms):
     """SYNC-7: and it does not shrink while it runs."""
-    extended = advance_step(view(*range(finished)))
+    extended = advance_step(SSP, view(*range(finished)))
     assert decide(SSP, extended) == Open(Timer(1, duration_ms))
     if finished < 3:
         more = replace(extended, decided_trainers=TRAINERS[:3], decided_updates=3)
         assert decide(SSP, more) == Open(Timer(1, duration_ms))
-    assert decide(SSP, advance_step(replace(extended, decided_updates=3))) == Close("deadline")
+    assert decide(SSP, advance_step(SSP, replace(extended, decided_updates=3))) == Close("deadline")
 
 
 def test_extension_ends_early_when_all_are_done():
     """SYNC-3, SYNC-7."""
-    extended = advance_step(view(0, 1))
+    extended = advance_step(SSP, view(0, 1))
     assert decide(SSP, replace(extended, decided_trainers=TRAINERS, decided_updates=4)) == Close("complete")
 
 
 def test_extension_lasts_a_millisecond_at_least():
     """SYNC-7: a timer of 0 ms would expire before it starts."""
-    assert decide(replace(SSP, round_timeout_ms=1), advance_step(view(0, 1))) == Open(Timer(1, 1))
+    assert decide(replace(SSP, round_timeout_ms=1), advance_step(SSP, view(0, 1))) == Open(Timer(1, 1))
 
 
 @pytest.mark.parametrize("params", [BSP, BAP, replace(SSP, barrier_only_at_timeout=True)])
 def test_empty_deadline_waits_without_a_timer(params):
     """SYNC-8: nothing decided, so no block and no timer; then one period from the first decided update."""
-    waiting = advance_step(view())
+    waiting = advance_step(params, view())
     if params.scheme == "ssp":
         assert decide(params, waiting) == Open(Timer(1, 1000))
-        waiting = advance_step(waiting)
+        waiting = advance_step(params, waiting)
     assert decide(params, waiting) == Open(None)
     first = replace(waiting, decided_trainers=TRAINERS[:1], decided_updates=1)
     assert decide(params, first) == Open(Timer(waiting.step, 1000))
-    assert decide(params, advance_step(first)) == Close("deadline")
+    assert decide(params, advance_step(params, first)) == Close("deadline")
 
 
 def test_barrier_only_at_timeout():
@@ -147,7 +147,7 @@ def test_barrier_only_at_timeout():
     for params in (BSP, SSP):
         prototype = replace(params, barrier_only_at_timeout=True)
         assert decide(prototype, everybody) == Open(Timer(0, 1000))
-        assert decide(prototype, advance_step(everybody)) == Close("deadline")
+        assert decide(prototype, advance_step(prototype, everybody)) == Close("deadline")
     assert decide(replace(BAP, barrier_only_at_timeout=True), everybody) == Close("majority")
 
 

@@ -45,7 +45,8 @@ def play_rounds(scoring: str) -> Chain:
 def let_timers_close(scoring: str) -> Chain:
     """SYNC-6: a round in which something is decided closes when a quorum's timers have expired."""
     chain = Chain(params=build_params("bsp", scoring=scoring))
-    chain.votes(chain.update(0), *[100_000] * chain.state.quorum)
+    for trainer in (0, 1):
+        chain.votes(chain.update(trainer), *[100_000] * chain.state.quorum)
     chain.expire()
     return chain
 

@@ -1,0 +1,54 @@
+"""Which trainers are *due*: a round makes a step only with the updates of enough of them (SYNC-29 to SYNC-31).
+
+Theory of operation: the broker decides which updates reach the validators. If rounds went on with those that arrive,
+it could make a few attackers the majority. A round stops waiting for a silent trainer (``presence.py``), and after some
+rounds this trainer is not active either. But silence is what the broker can cause, so it never ends being due. Only a
+trainer's own signed leave does, or a fault of its own, or a plan.
+
+Newcomers are not due, or anyone who may join could stop the chain by doing nothing. ADR 105 explains the design.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from flobc.protocol.consensus.trainer_entry import TrainerEntry
+from flobc.protocol.consensus.trainer_sampling import takes_place
+from flobc.protocol.params import ChainParams
+from flobc.protocol.sync_schemes import count_needed
+from flobc.protocol.trust import TrustState
+
+
+def list_due_trainers(trust: TrustState, trainers: Mapping[bytes, TrainerEntry]) -> tuple[bytes, ...]:
+    """Return the established trainers that have not left, in ascending order of key (SYNC-29)."""
+    due_trainers = []
+    for key, trust_entry in trust.entries.items():
+        entry = trainers[key]
+        # Some trust policies have no probation, so a newcomer must also have had an update accepted.
+        is_established = not trust_entry.probation and (entry.by_genesis or entry.last_accepted_height is not None)
+        if is_established and not entry.status.has_left:
+            due_trainers.append(key)
+    return tuple(sorted(due_trainers))
+
+
+def select_drawn(
+    params: ChainParams, trainers: Mapping[bytes, TrainerEntry], due_trainers: Sequence[bytes], sample: Sequence[bytes]
+) -> tuple[bytes, ...]:
+    """Return those of the chain's due trainers that are due in a round with this sample (SYNC-31).
+
+    A sample that has all of them stands for the whole chain. In any other, those are due that have a place in it.
+    """
+    drawn_trainers = set(sample)
+    if drawn_trainers.issuperset(due_trainers):
+        return tuple(due_trainers)
+    return tuple(key for key in due_trainers if key in drawn_trainers and takes_place(params, trainers[key]))
+
+
+def can_sample(params: ChainParams, trust: TrustState, trainers: Mapping[bytes, TrainerEntry]) -> bool:
+    """Return whether so many due trainers can take a place in a sample that it stands for the chain (SYNC-31).
+
+    Otherwise the broker could keep honest trainers silent until only its own are left to draw from.
+    """
+    due_trainers = list_due_trainers(trust, trainers)
+    num_candidates = sum(takes_place(params, trainers[key]) for key in due_trainers)
+    return num_candidates >= count_needed(params.sync, len(due_trainers))
