@@ -412,14 +412,12 @@ def _derive(values: Given, user_values: Given, suggestions: Given, purpose: Purp
     if values["schedule"] != "constant" and ("schedule" in user_values or not values["schedule_rounds"]):
         yield {"schedule_rounds": values["rounds"]}, "--rounds"
 
-    has_default_margin = values["max_regression"] == PARAMETERS["max_regression"].default
-    has_chosen_margin = "max_regression" in suggestions or not has_default_margin
     if values["optimizer"] != "sgd" and not _is_private(values):
         for (parameter, rule), defaults in WITH_LOCAL_ADAM.items():
             is_default = all(values[name] == PARAMETERS[name].default and name not in user_values for name in defaults)
             if values[parameter] == rule and is_default:
                 yield read_values(defaults), f"--optimizer {values['optimizer']}"
-    elif values["secure_aggregation"] and not has_chosen_margin:
+    elif values["secure_aggregation"] and not _has_chosen_margin(values, suggestions):
         yield read_values(MASKED_WITH_SGD), "--secure-aggregation"
 
     if _is_private(values):
@@ -428,6 +426,11 @@ def _derive(values: Given, user_values: Given, suggestions: Given, purpose: Purp
             privacy_defaults.derive_training(values, user_values, has_end=_has_end(purpose, user_values)),
             "differential privacy",
         )
+
+
+def _has_chosen_margin(values: Given, suggestions: Given) -> bool:
+    """Return whether the task or a preset has chosen ``max_regression``."""
+    return "max_regression" in suggestions or values["max_regression"] != PARAMETERS["max_regression"].default
 
 
 def _needs_all_updates(values: Given) -> bool:

@@ -34,7 +34,7 @@ LOSS_UNIT_BITS = 149
 _LARGEST = float.fromhex("0x1.fffffep127")
 
 MAX_GAIN = 3 * PPM
-"""Limit for the size of a validator's gain, so that one outlier does not take a reserve of trust.
+"""Limit for the size of a validator's gain, so that an honest trainer soon recovers from one outlier.
 
 It is the same for both signs. Otherwise scores that are mostly noise, as with privacy, would drain the reserve.
 """
@@ -51,8 +51,6 @@ RECENT_ROUNDS = 4
 """The limit for the loss follows the mean over this many rounds. It allows a step back of one and a half rounds."""
 MAX_PASSES = 4
 """The passes of a round, and the largest backoff. With it, the shortest step is a 32nd of the aggregate."""
-MOMENTUM_MARGINS = 5
-"""A step with momentum may raise the loss by this many times ``max_regression``. Restarts for noise cost accuracy."""
 
 RecentLosses = Mapping[bytes, tuple[int, ...]]
 """Each validator's losses of the last parents, oldest first, as bits of binary32."""
@@ -261,8 +259,11 @@ def compute_limit(params: ScoringParams, recent: Sequence[int], *, has_statistic
         losses = [doubled_first] * (RECENT_ROUNDS - len(losses)) + losses
 
     # The margin also applies to a parent above the mean. Otherwise noise would refuse even the shortest step.
-    level = max(losses[-1], sum(losses) // len(losses))
-    return level + abs(level) * params.max_regression_ppm // PPM
+    return _add_margin(params, max(losses[-1], sum(losses) // len(losses)))
+
+
+def _add_margin(params: ScoringParams, loss: int) -> int:
+    return loss + abs(loss) * params.max_regression_ppm // PPM
 
 
 def is_regression(
@@ -288,19 +289,35 @@ def is_regression(
     return num_consenting <= doubted
 
 
-def has_risen(params: ScoringParams, measurements: Mapping[bytes, Measurement], doubted: int, margins: int = 0) -> bool:
-    """Return whether a model's loss is above its parent's for all validators but at most ``doubted`` (JOINT-8).
+def has_overshot(
+    params: ScoringParams, recent: RecentLosses, measurements: Mapping[bytes, Measurement], doubted: int
+) -> bool:
+    """Return whether a model's loss is too high for a step with momentum (JOINT-8).
 
-    A rise of up to ``margins`` times ``max_regression_ppm`` is tolerated. If that param is 0, the result is False.
+    After a round of great progress, the usual limit is far above the parent's loss, and momentum overshoots most. So
+    the margin counts from the parent. Momentum also raises the loss slowly, so the loss must not be the highest of the
+    ``recent`` ones either. The other arguments are those of ``is_regression``.
 
-    This is the test of adaptive restart (O'Donoghue and Candes, arXiv 1204.3982).
+    This is adaptive restart (O'Donoghue and Candes, arXiv 1204.3982). Their test, any rise, also fires on noise.
     """
     if not params.max_regression_ppm:
         return False
 
     num_consenting = 0
-    for measurement in measurements.values():
-        parent_loss = read_loss(measurement.parent)
-        limit = parent_loss + abs(parent_loss) * margins * params.max_regression_ppm // PPM
+    for validator, measurement in measurements.items():
+        highest_loss = max(map(read_loss, recent[validator]))
+        limit = min(_add_margin(params, read_loss(measurement.parent)), highest_loss)
         num_consenting += read_loss(measurement.model) <= limit
+    return num_consenting <= doubted
+
+
+def has_risen(params: ScoringParams, measurements: Mapping[bytes, Measurement], doubted: int) -> bool:
+    """Return whether a model's loss is above its parent's for all validators but at most ``doubted`` (JOINT-8).
+
+    With a ``max_regression_ppm`` of 0, the result is False.
+    """
+    if not params.max_regression_ppm:
+        return False
+
+    num_consenting = sum(read_loss(item.model) <= read_loss(item.parent) for item in measurements.values())
     return num_consenting <= doubted

@@ -78,18 +78,18 @@ def test_noise_buys_a_free_rider_no_contribution() -> None:
 
 
 def test_a_high_learning_rate_leaves_no_honest_trainer_out() -> None:
-    """JOINT-6, JOINT-9: a strict backstop acts instead."""
-    result = run(learning_rate=1.0, rounds=10, max_regression="1%")
+    """JOINT-6, JOINT-9: the backstop acts instead."""
+    result = run(learning_rate=2.0, rounds=10)
     assert any(block.header.backstop for block in result.blocks)
     assert not any(block.rejected for block in result.blocks)
     assert "lost_weight" not in {notice["kind"] for notice in result.notices}
 
 
 @pytest.mark.slow
-def test_with_a_strict_backstop_server_momentum_leaves_about_the_loss_of_fedavg() -> None:
+def test_server_momentum_leaves_about_the_loss_of_fedavg() -> None:
     """JOINT-8, JOINT-9: without the backstop, it overshoots."""
 
     def measure(**rules: str) -> float:
         return run(learning_rate=0.5, batch_size=200, rounds=10, **rules).history[-1]["loss"]
 
-    assert measure(max_regression="1%") < 1.03 * measure(preset="fedavg") < measure(max_regression="0%")
+    assert measure() < 1.03 * measure(preset="fedavg") < measure(max_regression="0%")

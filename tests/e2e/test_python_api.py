@@ -51,8 +51,7 @@ def test_an_attacked_run_in_memory() -> None:
 
 
 def test_the_model_predicts(tmp_path: Path) -> None:
-    # In so few rounds, the server's momentum overshoots unless the backstop is strict.
-    result = run(task=REGRESSION, trainers=3, rounds=4, max_regression="1%", directory=tmp_path / "run")
+    result = run(task=REGRESSION, trainers=3, rounds=4, directory=tmp_path / "run")
     test = REGRESSION.load(DataSource()).test
     with torch.no_grad():
         predicted = result.model(torch.from_numpy(test.features))[:, 0].numpy()

@@ -25,10 +25,10 @@ from flobc.protocol.consensus.voting import add_report
 from flobc.protocol.encoding import U8, Digest, compute_digest, replace_fields
 from flobc.protocol.joint_scoring import (
     MAX_PASSES,
-    MOMENTUM_MARGINS,
     RecentLosses,
     count_doubted,
     extend_losses,
+    has_overshot,
     has_risen,
     is_finite,
     is_regression,
@@ -318,9 +318,8 @@ def _is_refused(state: ChainState, finished_pass: ScoringPass, recent_losses: Re
     params = state.params.scoring
     num_doubted = count_doubted(len(state.validators))
 
-    # After a round of great progress, the limit is far above the parent's loss, and momentum overshoots most.
     has_momentum = finished_pass.backstop is Backstop.NONE and state.head.header.optimizer.steps > 0
-    if has_momentum and has_risen(params, finished_pass.measurements, num_doubted, margins=MOMENTUM_MARGINS):
+    if has_momentum and has_overshot(params, recent_losses, finished_pass.measurements, num_doubted):
         return True
 
     return is_regression(

@@ -727,24 +727,24 @@ def test_steps_grow_again_from_the_shortest_one_while_the_loss_falls():
 
 
 @pytest.mark.parametrize(
-    ("changes", "model", "backstops"),
+    ("changes", "parents", "model", "backstops"),
     [
-        ({"optimizer": NESTEROV}, 0.752, [Backstop.NONE, Backstop.PLAIN_STEP]),
-        ({"optimizer": NESTEROV}, 0.748, [Backstop.NONE]),
-        ({"optimizer": NESTEROV, "max_regression_ppm": 0}, 0.7, [Backstop.NONE]),
-        ({"optimizer": NESTEROV, "max_regression_ppm": 20_000}, 0.552, [Backstop.NONE, Backstop.PLAIN_STEP]),
-        ({"optimizer": NESTEROV, "max_regression_ppm": 20_000}, 0.548, [Backstop.NONE]),
-        ({}, 0.7, [Backstop.NONE]),
+        ({"optimizer": NESTEROV}, (1.0, 0.5), 0.552, [Backstop.NONE, Backstop.PLAIN_STEP]),
+        ({"optimizer": NESTEROV}, (1.0, 0.5), 0.548, [Backstop.NONE]),
+        ({"optimizer": NESTEROV}, (0.52, 0.5), 0.522, [Backstop.NONE, Backstop.PLAIN_STEP]),
+        ({"optimizer": NESTEROV}, (0.52, 0.5), 0.518, [Backstop.NONE]),
+        ({"optimizer": NESTEROV, "max_regression_ppm": 0}, (0.52, 0.5), 0.7, [Backstop.NONE]),
+        ({}, (1.0, 0.5), 0.7, [Backstop.NONE]),
     ],
 )
-def test_momentum_may_hardly_raise_the_loss(changes, model, backstops):
+def test_momentum_may_hardly_raise_the_loss(changes, parents, model, backstops):
     """JOINT-8, JOINT-9: although the rise is within the limit. The optimiser rests until the loss falls again."""
     chain = start(**changes)
-    chain.assess(model=0.5)
+    chain.assess(parent=parents[0], model=parents[1])
     chain.commit(optimizer=OptimizerState(1, (digest("moment"),)) if changes else OptimizerState())
     chain.fix_updates()
     while chain.state.scoring is not None:
-        chain.assess(parent=0.5, model=model)
+        chain.assess(parent=parents[1], model=model)
     assert [item.backstop for item in chain.commit().body.passes] == backstops
     assert [play(chain).header.backstop for _ in range(2)] == [backstops[-1], Backstop.NONE]
 

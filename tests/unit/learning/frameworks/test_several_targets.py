@@ -52,7 +52,7 @@ def measure(arrange, labels, loss, metrics=(), batch_size=40):
 def test_a_dictionary_of_targets(is_selected):
     selected = Objective(add_losses, answers="classes", select=lambda *both: [each["kind"] for each in both])
     task = build_priced(selected) if is_selected else build_priced(add_losses, metrics=price_error)
-    result = run_briefly(task=task, max_regression="1%")  # in so few rounds, the server's momentum would overshoot
+    result = run_briefly(task=task)
 
     rows, labels = default_collate([PRICED[index] for index in result.test_set.indices])
     outputs = result.model(rows)
