@@ -75,14 +75,15 @@ def require_template(closed: ClosedRound, stored: Block) -> None:
 
 
 def require_same(from_log: Block, stored: Block) -> None:
-    """Check that a stored block equals the block computed from the log.
+    """Check that a stored block has the header and the body that were computed from the log.
+
+    Its certificate may be another quorum's (CHAIN-6): Kafka may have lost a seal, or kept one from the ledger.
 
     Raises:
         VerificationError: They differ. The message names the first field that does.
     """
     _require_equal(from_log.height, "header", from_log.header, stored.header)
     _require_equal(from_log.height, "body", from_log.body, stored.body)
-    _require_equal(from_log.height, "block", from_log, stored)
 
 
 def _require_equal(height: int, part: str, expected: object, actual: object) -> None:

@@ -36,7 +36,7 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.consensus.unmasking import find_unmasking_defect
 from flobc.protocol.genesis import Genesis, get_chain_id
-from flobc.protocol.messages import Ready, RecoveryPiece, Seal, Signed, read_record
+from flobc.protocol.messages import Ready, Seal, Signed, read_record
 from flobc.protocol.roles.light_client import LightClient, require_body
 
 if TYPE_CHECKING:
@@ -311,7 +311,6 @@ class Verification:
         self._params = self.state.params
         self._parent_vectors: tuple[bytes, ...] = ()
         self._last_read_block: Block | None = None
-        self._recovered_heights: set[int] = set()
         self._headers_named_early: set[tuple[int, bytes]] = set()  # heights and header digests; see ``_note_rejected``
 
         # What the report will say.
@@ -451,20 +450,15 @@ class Verification:
         A Ready or Seal record names a header, whose digest covers the log up to the end of its round. So an unchanged
         log has no such record for a height that it has not reached. If a certified block turns out to have the named
         header, an earlier part of the log was changed.
-
-        A RecoveryPiece shows that its height was recovered after a log was lost.
         """
         reached = self.state.height if self.state.closed is None else self.state.height + 1
         record = read_record(data)
         if isinstance(record, Ready | Seal) and record.height > reached:
             self._headers_named_early.add((record.height, record.header))
-        elif isinstance(record, RecoveryPiece):
-            self._recovered_heights.add(record.height)
 
     def _check_lost_log(self) -> None:
         """Check the stored blocks before the round from which the log continues (CHAIN-21)."""
         last_lost_height = self.state.height
-        self._recovered_heights.add(last_lost_height + 1)
         self._headers_named_early.clear()
 
         for height in range(self._parent.height + 1, last_lost_height + 1):
@@ -507,8 +501,6 @@ class Verification:
             stored_block = self._read_stored(block.height)
             if stored_block is None:
                 self._unstored_heights.append(block.height)
-            elif block.height in self._recovered_heights:  # the lost log may have had the seals of another quorum
-                require_same(dataclasses.replace(block, certificate=stored_block.certificate), stored_block)
             else:
                 require_same(block, stored_block)
 

@@ -17,6 +17,7 @@ from flobc.ports.scheduler import Scheduler
 from flobc.ports.topics import Entry, Topic
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import UpdateHeader, read_record, verify_message
+from flobc.protocol.roles.log_divergence import Reading, advance_reading
 
 POLL_S = 0.5
 READ_S = 1.0
@@ -60,6 +61,12 @@ def compute_log_pause_s(state: ChainState) -> float:
     return min(state.head.header.num_decisions * state.quorum * LOG_PAUSE_S, LONGEST_LOG_PAUSE_S)
 
 
+class _SecondReading(NamedTuple):
+    start: Reading
+    end: int
+    done: Callable[[Reading], None]
+
+
 class TopicReader:
     """Reads a topic on its own thread and passes batches of records to the loop.
 
@@ -96,6 +103,8 @@ class TopicReader:
         self._reads = 0
         self._is_reading = False
         self._choose: Callable[[], Mapping[int, int]] = dict
+        self._positions: dict[int, int] = {}  # the next offsets, by partition
+        self._second_reading: _SecondReading | None = None
         self._thread = threading.Thread(target=self._run, name="flobc-reader", daemon=True)
 
     def get_progress(self) -> int | None:
@@ -107,7 +116,7 @@ class TopicReader:
 
         Before any record, ``on_ends`` is called on the loop with the topic's end offsets.
         """
-        self._topic.seek(positions)
+        self._seek(positions)
         self._on_ends = on_ends
         self._thread.start()
 
@@ -119,6 +128,13 @@ class TopicReader:
         """
         self._choose = choose
         self._generation += 1
+
+    def read_again(self, start: Reading, end: int, done: Callable[[Reading], None]) -> None:
+        """Read the log's records from ``start`` to below the offset ``end`` again, without passing them to ``take``.
+
+        ``done`` gets the resulting reading on the loop. Do not call this again before.
+        """
+        self._second_reading = _SecondReading(start, end, done)
 
     def stop(self, timeout_s: float) -> None:
         """Stop reading, if it has begun. Batches already read are still delivered if the loop keeps running."""
@@ -138,8 +154,10 @@ class TopicReader:
 
                 newest_generation = self._generation  # read once, because the loop may rewind again during the seek
                 if generation != newest_generation:
-                    self._topic.seek(self._choose())
+                    self._seek(self._choose())
                     generation = newest_generation
+                if self._second_reading is not None:
+                    self._read_second_time(self._second_reading)
 
                 entries = self._read()
             except TransientError as error:
@@ -156,9 +174,32 @@ class TopicReader:
                 return
 
             if entries:
+                self._positions.update((entry.partition, entry.offset + 1) for entry in entries)
                 self._room.acquire()  # blocks while too many batches wait for the loop
                 self._scheduler.post(partial(self._deliver, generation, entries))
                 self._pause(entries)
+
+    def _seek(self, positions: Mapping[int, int]) -> None:
+        self._topic.seek(positions)
+        self._positions = dict(positions)
+
+    def _read_second_time(self, request: _SecondReading) -> None:
+        """Carry out ``read_again``, and return to the position of the first reading. The log has only partition 0."""
+        reading = request.start
+        self._topic.seek({0: reading.offset})
+        try:
+            # If the log has become shorter than ``end``, the reading ends early, and so differs.
+            while reading.offset < request.end <= self._topic.ends().get(0, 0):
+                if self._stopping.is_set():
+                    return
+                for entry in self._read():
+                    if reading.offset < request.end:
+                        reading = advance_reading(reading, entry.offset, entry.value)
+        finally:
+            self._topic.seek(self._positions)
+
+        self._second_reading = None
+        self._scheduler.post(partial(request.done, reading))
 
     def _pause(self, entries: list[Entry]) -> None:
         """Wait for ``get_pause_s`` seconds after a batch, so that the next read returns more records.

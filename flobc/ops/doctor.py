@@ -52,6 +52,7 @@ from flobc.chain.readers import open_chain
 from flobc.chain.reconfiguration import describe_progress
 from flobc.chain.run_directory import is_run_directory, load_genesis
 from flobc.errors import FlobcError, UsageError
+from flobc.node.log_monitor import describe_split_seals
 from flobc.node.retention import compute_updates_window_s
 from flobc.ops.local.data_coverage import find_system_coverage
 from flobc.ports.http_proxy import HttpProxy
@@ -67,8 +68,9 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Seal, read_record, verify_message
 from flobc.protocol.roles.light_client import LightClient
+from flobc.protocol.roles.log_divergence import SplitSeals, judge_seals
 from flobc.protocol.versions import PROTOCOL_VERSION
-from flobc.runtime import connection_monitor
+from flobc.runtime import connection_monitor, log_mismatch
 from flobc.runtime.connection_monitor import describe_expiry, describe_throttling, is_expiring, read_expiries
 from flobc.runtime.disk_usage import SOON_DAYS, UsageRecord, find_records, measure_disk, measure_redis, show_record
 from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, COMMON_EXAMPLES_WARNING_FILE, read_health_issues
@@ -85,7 +87,7 @@ NEWEST_RECORDS = 500
 """How many records of the log are searched for the last seal."""
 SKEW_S = 2.0
 """Smallest clock difference that is reported. TLS certificates and timestamps in logs depend on clocks."""
-WARNING_FILES = (connection_monitor.FILE_NAME, COMMON_EXAMPLES_WARNING_FILE)
+WARNING_FILES = (connection_monitor.FILE_NAME, log_mismatch.FILE_NAME, COMMON_EXAMPLES_WARNING_FILE)
 """The files in a service's data directory whose lines are warnings."""
 LAG = 3
 """How many blocks a ledger may lag behind another while the chain grows."""
@@ -404,6 +406,11 @@ def check_progress(
     if rounds and height >= rounds:
         return CheckResult("ok", "progress", f"training is finished at block {height}")
 
+    split = _find_split_seals(client, records, above=height)
+    if split is not None:
+        fix = "flobc ops continue-chain --help"
+        return CheckResult("problem", "progress", describe_split_seals(split), fix)
+
     oldest_record_s, _ = records[0]
     since_s = certified_at_s.get(height, oldest_record_s)
     age_s = max(0.0, now_s - since_s)
@@ -420,6 +427,20 @@ def check_progress(
         "validators have changed, give --ledger too."
     )
     return CheckResult("problem", "progress", f"{age}, so the chain stands still; {advice}")
+
+
+def _find_split_seals(client: LightClient, records: Sequence[tuple[float, bytes]], above: int) -> SplitSeals | None:
+    """Return the seals among these records that end the chain for good, if there are any ``above`` a height."""
+    seals_by_height: dict[int, dict[bytes, bytes]] = {}
+    for _, value in records:
+        seal = read_record(value)
+        if not isinstance(seal, Seal) or seal.chain != client.head.chain or seal.height <= above:
+            continue
+        if seal.validator in client.get_configuration(seal.height).validators and verify_message(seal):
+            seals_by_height.setdefault(seal.height, {}).setdefault(seal.validator, seal.header)
+
+    splits = (judge_seals(client.get_configuration(height), height, seals) for height, seals in seals_by_height.items())
+    return next(filter(None, splits), None)
 
 
 def _list_certified(client: LightClient, records: Sequence[tuple[float, bytes]]) -> dict[int, float]:

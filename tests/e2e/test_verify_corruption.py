@@ -245,7 +245,6 @@ BROKEN: list[tuple[str, Callable[[Path], None], int, str]] = [
     ("state rewritten by a quorum", on_block(3, change_header(state=bytes(32))), 3, "CHAIN-10"),
     ("model rewritten by a quorum", on_block(3, change_header(model=bytes(32))), 3, "CHAIN-10"),
     ("loss rewritten by a quorum", on_block(3, change_header(loss=None)), 3, "CHAIN-10"),
-    ("another quorum's seals", on_block(3, other_signers), 3, "CHAIN-10"),
     ("first record flipped", flip_log_payload, 1, "CHAIN-11"),
     ("first record's length flipped", flip_log_length, 1, "CHAIN-11"),
     ("record flipped after a commit", flip_late_log, 3, "CHAIN-11"),
@@ -298,6 +297,13 @@ def test_a_model_file_that_is_longer_than_the_model_is_not_read(small_chain: Pat
         file.truncate(1 << 20)
     with pytest.raises(VerificationError, match=f"more than the {4 * chain.PARAMETERS} allowed"):
         verify(root, full=False)
+
+
+def test_a_block_may_be_stored_with_the_seals_of_another_quorum(small_chain: Path, tmp_path: Path) -> None:
+    """CHAIN-6: otherwise a broker that keeps one seal from a ledger would make the chain invalid for good."""
+    root = chain.copy_chain(small_chain, tmp_path / "run")
+    chain.change_block(root, 3, other_signers)
+    assert verify(root).complete
 
 
 def test_untouched_chain_is_complete(small_chain: Path) -> None:

@@ -149,8 +149,10 @@ MEMBERS = Row(
     ),
     Panel(
         "Last loss of the log",
-        "Normally 0. Otherwise Kafka has lost the log, and the chain continued from this block.",
+        "Normally 0. Otherwise Kafka has lost the log, and the chain continued from this block. A mismatch means that "
+        "Kafka gave a node other records on a second reading within the last day.",
         Query(chain_max(pick("flobc_log_recovered_height")), "block"),
+        Query(chain_max(pick("flobc_log_mismatch")), "mismatch"),
     ),
     Panel(
         "Received updates by validator",

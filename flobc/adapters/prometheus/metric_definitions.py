@@ -107,6 +107,7 @@ CHAIN = (
     Metric("flobc_validators_absent", "Validators that missed the last scoring pass. Passes do not wait for them."),
     Metric("flobc_validators_unconfirmed", "New validators for whose start a scheduled plan waits."),
     Metric("flobc_log_recovered_height", "The block from which the chain continued after its log was lost, or 0."),
+    Metric("flobc_log_mismatch", "1 for a day after the service started again because Kafka had changed records."),
     Metric("flobc_seals_total", "Seals in certificates, by validator.", ("validator",)),
     Metric(
         "flobc_ready_mismatches_total", "Readys with another model than the quorum's, by validator.", ("validator",)

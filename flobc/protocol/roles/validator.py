@@ -89,7 +89,7 @@ class ValidatorRole:
         results: The result of its newest aggregation, by the closed round's template.
         expired: The timeouts whose timers have expired.
         evidence: Conflicting records that it found, by update identity or sealing key.
-        stray_seals: Other validators' seals that the chain did not count.
+        stray_seals: Each validator's last seal that the chain did not count.
         seal: The last seal that it stored durably.
         reading_key: The newest reading key whose private key it has; empty if there is none yet. It is None if the
             validator reads with its signing key only (PRIV-7).
@@ -285,6 +285,7 @@ def get_first_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
         if state.scoring is not None:
             duties += _get_assessing_duties(role, state, state.scoring)
         if state.closed is not None:
+            duties += _get_dissenting_duties(role, state.closed)
             duties += _get_sealing_duties(role, state, state.closed)
 
     if state.height not in role.bases and takes_part(state, role.key):
@@ -534,6 +535,19 @@ def _get_assessing_duties(role: ValidatorRole, state: ChainState, scoring: Scori
     # A validator may have cast all its votes during the last round, or after a quorum. Its report then comes here.
     report = _find_missing_report(role, state)
     return [Publish(Assessment(state.chain, role.key, scoring.height, scoring.subject, measurement, report))]
+
+
+def _get_dissenting_duties(role: ValidatorRole, closed_round: ClosedRound) -> list[Duty]:
+    """Return the duty to show the log once that this validator has sealed another header at its height (CHAIN-56).
+
+    The chain rejects this seal, but all nodes then know why the validator does not seal the locked header.
+    """
+    seal = role.seal
+    if seal is None or seal.height != closed_round.height or closed_round.locked is None:
+        return []
+    if _has_sealed(role, closed_round.locked.header) or role.stray_seals.get(role.key) == seal:
+        return []
+    return [Publish(seal)]
 
 
 def _get_sealing_duties(role: ValidatorRole, state: ChainState, closed_round: ClosedRound) -> list[Duty]:

@@ -158,6 +158,19 @@ class FaultyEngine(SimulationEngine):
         return self._rounds in self.collector.tests
 
     def _explain_stop(self) -> str:
+        # A validator that has read to the log's end must have the log's state, unless it has missed a record.
+        diverged_names = [
+            self.state.get_name(self._deps.prepared.validators[index].public_key)
+            for index, validator in sorted(self._validators.items())
+            if validator.offset == self.log.offset
+            and validator.follower.state.core.log_digest != self.state.core.log_digest
+        ]
+        if len(diverged_names) > self.state.faulty:
+            return (
+                f"The chain stopped at height {self.state.height}: {', '.join(diverged_names)} have missed a record of "
+                "the log. A service would notice that and start again; a simulated validator must be restarted."
+            )
+
         reason = super()._explain_stop()
         if reason.endswith("lower the learning rate."):  # the training has diverged, which no fault explains
             return reason

@@ -24,8 +24,9 @@ from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.stores import LedgerStores, build_stores, get_prefix
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
 from flobc.chain.model_history import ModelHistory
-from flobc.errors import FlobcError
+from flobc.errors import FlobcError, LogLostError
 from flobc.node.chain_followers import LiveFollower
+from flobc.node.log_monitor import LogMonitor
 from flobc.node.topic_threads import TopicReader, compute_log_pause_s
 from flobc.ports.telemetry import NO_SPAN, Span, within
 from flobc.ports.topics import Entry, Topic
@@ -43,6 +44,8 @@ from flobc.runtime.chain_metrics import (
 )
 from flobc.runtime.disk_usage import DiskUsageMonitor, measure_redis
 from flobc.runtime.event_loop import EventLoop, open_log
+from flobc.runtime.health_issues import ISSUES_FILE_NAME, HealthIssues
+from flobc.runtime.log_mismatch import MismatchReport
 from flobc.runtime.log_start_position import StartPosition
 from flobc.runtime.settings import LedgerSettings, find_validator_addresses
 from flobc.runtime.study_guard import ServiceChain, load_chain
@@ -115,6 +118,7 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
 
         # Record blocks until the loop stops.
         _watch_stores(disk_monitor, redis, kafka_settings, loop)
+        issues = HealthIssues(loop.metrics, settings.data / ISSUES_FILE_NAME)
         service = LedgerService(
             log=log,
             stores=stores,
@@ -127,6 +131,8 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
             on_step_locked=models.prefetch_step,
             on_recorded=server.notify,
             on_caught_up=partial(_report_ready, server, loop),
+            on_log_issue=partial(issues.update, f"ledger {address}"),
+            on_log_mismatch=MismatchReport(settings.data, loop).restart,
         )
         # The loop waits for its workers before ``cleanup`` runs. Closing the client early releases a worker that is
         # waiting for a validator.
@@ -206,6 +212,8 @@ class LedgerService:
             ledger to itself and keep it waiting.
         on_recorded: Called with the height of each block when it is stored.
         on_caught_up: Called once, when all records that the log had at the start have been read.
+        on_log_issue: Called with the reason why the log gives no next block, and with None when it has given one.
+        on_log_mismatch: Called if a second reading of the log differs. By default, the loop fails with this error.
     """
 
     def __init__(
@@ -222,6 +230,8 @@ class LedgerService:
         on_step_locked: Callable[[bytes], None] = lambda _: None,
         on_recorded: Callable[[int], None] = lambda _: None,
         on_caught_up: Callable[[], None] = lambda: None,
+        on_log_issue: Callable[[str | None], None] = lambda _: None,
+        on_log_mismatch: Callable[[LogLostError], None] | None = None,
     ) -> None:
         self._log = log
         self._log_id = log.topic_id
@@ -263,6 +273,13 @@ class LedgerService:
             log, loop.scheduler, self._on_log, loop.fail, lambda: compute_log_pause_s(self._follower.state)
         )
         loop.watchdog.watch("The reader of the log", self._reader.get_progress)
+        self._monitor = LogMonitor(
+            self._follower,
+            loop.scheduler,
+            self._reader.read_again,
+            on_mismatch=on_log_mismatch or loop.fail,
+            on_issue=on_log_issue,
+        )
 
     def run(self, *, on_stop: Callable[[], None] = lambda: None) -> None:
         """Read the log and record its blocks until the loop stops.
@@ -300,6 +317,7 @@ class LedgerService:
 
         self._follower.start_again(start.state, start.offset)
         self._follower.expect(ends)
+        self._monitor.start_again()
         self._recorder.continue_after(start.state.height)
 
     def _on_ends(self, ends: Mapping[int, int]) -> None:
@@ -310,7 +328,7 @@ class LedgerService:
         """Apply new entries of the log. At its end, check the start position and report readiness, once."""
         if self._is_caught_up:
             self._traces.take(entries)
-        self._follower.take(entries)
+        self._monitor.take(entries)
         if not self._follower.caught_up:
             return
 

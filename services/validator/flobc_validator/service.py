@@ -10,6 +10,7 @@ Theory of operation:
   end, so it does not repeat messages that the log already contains. Its seal is on disk before it is sent, so it never
   seals two blocks of one height (ROUND-15). A lost snapshot costs only time (``flobc/runtime/log_start_position.py``).
   If Kafka loses the log, the validator writes its last sealed round to the new one (``log_recovery.py``).
+  If it has missed a record, it notices and starts again (``flobc/node/log_monitor.py``).
 - *Before and after its term*: a validator whose key is not in force follows the log, and says that it waits for a plan.
 """
 
@@ -28,11 +29,12 @@ from flobc.adapters.filesystem.atomic_files import remove_unfinished
 from flobc.adapters.filesystem.decryption_key_store import FileSecrets
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals, FileSteps
 from flobc.adapters.grpc import BlobClient, BlobServer
-from flobc.errors import UsageError
+from flobc.errors import LogLostError, UsageError
 from flobc.host.process_pool import PoolFactory
 from flobc.learning.user_code.plugins import require_rules
 from flobc.learning.user_code.task_code import validate_same_code
 from flobc.node.chain_followers import Environment, LiveFollower
+from flobc.node.log_monitor import LogMonitor
 from flobc.node.payload_transfer import Receiver, is_genuine
 from flobc.node.peer_fetching import get_if_intact
 from flobc.node.retention import Prunable, Retention
@@ -42,6 +44,7 @@ from flobc.node.validator import ValidatorNode
 from flobc.ports.scorer import Scorer
 from flobc.ports.stores import PayloadStore, ReadingStores, SealStore
 from flobc.ports.telemetry import mark
+from flobc.ports.topics import Entry
 from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.joins_and_equivocation import count_free_places
 from flobc.protocol.consensus.reconfiguration import list_unconfirmed
@@ -63,6 +66,7 @@ from flobc.runtime.chain_metrics import SHOWN_DIGITS, ChainMetrics, StopHeight, 
 from flobc.runtime.disk_usage import lock_data_directory
 from flobc.runtime.event_loop import EventLoop, Topics, open_topics
 from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, ISSUES_FILE_NAME, HealthIssues
+from flobc.runtime.log_mismatch import MismatchReport
 from flobc.runtime.log_start_position import Snapshot, Snapshots, StartPosition, find_validator_start
 from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
 from flobc.runtime.study_guard import ServiceChain, load_chain
@@ -147,7 +151,14 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop, pools: PoolFacto
             settings, chain, identity, stores, scorer=scorer, topics=topics, snapshots=snapshot_store, start=start
         )
         on_certified = _build_block_handler(scorer, settings, loop)
-        service = ValidatorService(parts, loop, on_membership=health.on_membership, on_certified=on_certified)
+        service = ValidatorService(
+            parts,
+            loop,
+            on_membership=health.on_membership,
+            on_certified=on_certified,
+            on_log_issue=health.on_log_issue,
+            on_log_mismatch=MismatchReport(settings.data, loop).restart,
+        )
         access.attach(service)  # until now, ``access`` knew only the genesis's model
 
         # If settled updates are no longer kept, delete the stored secrets that decrypt them. This comes last, because
@@ -310,6 +321,10 @@ class _HealthReporter:
     def on_nonfinite_loss(self, cause: str | None) -> None:
         """Report why the shard gives no finite loss, or with None that it does again. Any thread may call this."""
         self._scheduler.post(lambda: self._issues.update(self._name, cause))
+
+    def on_log_issue(self, cause: str | None) -> None:
+        """Report why the log gives this validator no next block, or with None that it has given one."""
+        self._issues.update(self._name, cause)
 
     def on_membership(self, is_member: bool) -> None:
         """Report that the validator is neither in force nor incoming, or that it is again."""
@@ -476,6 +491,8 @@ class ValidatorService:
         on_membership: Called with False when the validator is neither in force nor incoming, and with True when it is
             again.
         on_certified: Called with each block, its parent, and the params of its round.
+        on_log_issue: Called with the reason why the log gives no next block, and with None when it has given one.
+        on_log_mismatch: Called if a second reading of the log differs. By default, the loop fails with this error.
 
     Raises:
         DataError: If the file of the last sealed round is damaged.
@@ -488,6 +505,8 @@ class ValidatorService:
         *,
         on_membership: Callable[[bool], None] = lambda _: None,
         on_certified: OnCertified = lambda *_: None,
+        on_log_issue: Callable[[str | None], None] = lambda _: None,
+        on_log_mismatch: Callable[[LogLostError], None] | None = None,
     ) -> None:
         self._parts = parts
         self._loop = loop
@@ -513,6 +532,13 @@ class ValidatorService:
 
         self._build_node()
         self._build_topic_readers()
+        self._monitor = LogMonitor(
+            self._follower,
+            loop.scheduler,
+            self._log_reader.read_again,
+            on_mismatch=on_log_mismatch or loop.fail,
+            on_issue=on_log_issue,
+        )
 
     def _build_node(self) -> None:
         """Build the node, the follower that computes its state from the log, and the outbox that writes its records."""
@@ -561,7 +587,7 @@ class ValidatorService:
         )
 
         self._log_reader = TopicReader(
-            parts.topics.log, loop.scheduler, self._follower.take, loop.fail, lambda: compute_log_pause_s(self.state)
+            parts.topics.log, loop.scheduler, self._on_log, loop.fail, lambda: compute_log_pause_s(self.state)
         )
         self._updates_reader = TopicReader(
             parts.topics.updates, loop.scheduler, self._receiver.take, loop.fail, self._get_updates_pause_s
@@ -738,6 +764,9 @@ class ValidatorService:
         """Return the pause between two reads of the updates topic. Any thread may call this."""
         longest_s = _choose_vote_delay_ms(self.state) / 1000  # far below the deadline
         return min(compute_updates_pause_s(self._awaited_updates - self._node.held_updates), longest_s)
+
+    def _on_log(self, entries: list[Entry]) -> None:
+        self._monitor.take(entries)
 
     def _on_record(self, step: Step) -> None:
         """Pass a record's effect on the state to all that follow the log, and announce a block that it certified."""

@@ -1,0 +1,182 @@
+"""Check a node's reading of the log while the chain stands still, and say why it does (CHAIN-55, CHAIN-56).
+
+``flobc/protocol/roles/log_divergence.py`` has the rules and their reasons. This module adds the timers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+
+from flobc.errors import LogLostError
+from flobc.node.chain_followers import LiveFollower
+from flobc.ports.scheduler import Scheduler
+from flobc.ports.topics import Entry
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.consensus.state_machine import Step
+from flobc.protocol.roles.log_divergence import (
+    Dissent,
+    Reading,
+    SplitSeals,
+    advance_reading,
+    find_split_seals,
+    get_check_delay_ms,
+    is_contradicted,
+    note_rejected,
+)
+
+ReadAgain = Callable[[Reading, int, Callable[[Reading], None]], None]
+"""Continues a reading with what the broker has now below an offset, and passes the result to a function on the loop."""
+
+
+class LogMonitor:
+    """Passes the log's records to a follower, and reads them again if no block comes. The methods run on the loop.
+
+    Args:
+        follower: Gets the records. It must not get any in another way.
+        scheduler: Runs the timers.
+        read_again: Reads a part of the log a second time.
+        on_mismatch: Called if that gives other records. The node must then start again from its checkpoint.
+        on_issue: Called with the reason why the node cannot continue, and with None when a block has come after all.
+    """
+
+    def __init__(
+        self,
+        follower: LiveFollower,
+        scheduler: Scheduler,
+        read_again: ReadAgain,
+        *,
+        on_mismatch: Callable[[LogLostError], None],
+        on_issue: Callable[[str | None], None] = lambda _: None,
+    ) -> None:
+        self._follower = follower
+        self._scheduler = scheduler
+        self._read_again = read_again
+        self._on_mismatch = on_mismatch
+        self._on_issue = on_issue
+
+        self._issue: str | None = None
+        self._is_reading_again = False
+        self.start_again()
+
+        follower.subscribe(
+            on_refused=self._on_refused,
+            on_commit=self._on_commit,
+            on_recovery=lambda _: self._begin_height(),
+            on_closed=self._on_closed,
+        )
+        self._on_timer()
+
+    def start_again(self) -> None:
+        """Begin at the follower's offset. Call this after the follower has started again."""
+        self._reading = Reading(self._follower.offset)
+        # The newest block proves the log up to the record that closed its round. The records after it are checked.
+        self._proved = self._reading
+        self._closed = self._reading
+        self._begin_height()
+
+    def take(self, entries: Iterable[Entry]) -> None:
+        """Pass records to the follower, in the order of the log."""
+        for entry in entries:
+            self._reading = advance_reading(self._reading, entry.offset, entry.value)
+            self._follower.take([entry])
+
+        # Dissent hastens only one check for each block, so that repeating it gains nothing.
+        if not self._has_checked_dissent and is_contradicted(self._follower.state, self._dissent):
+            self._has_checked_dissent = self._check()
+
+    def _begin_height(self) -> None:
+        """Forget what concerned the last height, and wait for the next block."""
+        self._dissent = Dissent()
+        self._has_checked_dissent = False
+        self._is_confirmed = False
+        self._num_checks = 0
+        self._check_at_ms = self._scheduler.now_ms + get_check_delay_ms(self._follower.state, num_checks=0)
+        self._report()
+
+    def _on_closed(self, _state: ChainState) -> None:
+        self._closed = self._reading
+
+    def _on_commit(self, _state: ChainState) -> None:
+        self._proved = self._closed
+        self._begin_height()
+
+    def _on_refused(self, step: Step) -> None:
+        dissent = note_rejected(self._dissent, step)
+        if dissent is not self._dissent:
+            self._dissent = dissent
+            self._report()
+
+    def _on_timer(self) -> None:
+        """Check the log if that is due. One timer serves all heights, so that a fast chain does not pile them up."""
+        now_ms = self._scheduler.now_ms
+        state = self._follower.state
+        first_delay_ms = get_check_delay_ms(state, num_checks=0)
+        if now_ms >= self._check_at_ms:
+            self._num_checks += self._check()
+            self._check_at_ms = now_ms + get_check_delay_ms(state, self._num_checks)
+
+        self._scheduler.call_later(min(self._check_at_ms - now_ms, first_delay_ms), self._on_timer)
+
+    def _check(self) -> bool:
+        """Start to read the unproved records again, and return whether that was possible now."""
+        if self._is_reading_again or not self._follower.caught_up:
+            return False
+
+        self._is_reading_again = True
+        self._read_again(self._proved, self._reading.offset, partial(self._compare, self._proved, self._reading))
+        return True
+
+    def _compare(self, start: Reading, first: Reading, second: Reading) -> None:
+        """Compare the first and the second reading of the records from ``start`` on."""
+        self._is_reading_again = False
+        if start is not self._proved:  # a block has come meanwhile
+            return
+        if second == first:
+            self._is_confirmed = True
+            self._report()
+            return
+
+        self._on_mismatch(
+            LogLostError(
+                f"Kafka now has other records at the offsets {start.offset} to {first.offset - 1} of the log than it "
+                f"gave before, so this node's state after block {self._follower.state.height} may be wrong."
+            )
+        )
+
+    def _report(self) -> None:
+        """Tell ``on_issue`` if the issue has changed. There is none until a second reading has confirmed the first."""
+        issue = describe_dissent(self._follower.state, self._dissent) if self._is_confirmed else None
+        if issue != self._issue:
+            self._issue = issue
+            self._on_issue(issue)
+
+
+def describe_dissent(state: ChainState, dissent: Dissent) -> str | None:
+    """Return why a node whose reading is confirmed gets no next block, or None if the dissent does not explain it."""
+    split = find_split_seals(state, dissent)
+    if split is not None:
+        return describe_split_seals(split)
+    if not is_contradicted(state, dissent):
+        return None
+
+    return (
+        f"other validators sign blocks after {state.height} that do not follow from its log, so Kafka shows them other "
+        "records; check that all nodes use the same Kafka. It continues by itself when it gets the same records."
+    )
+
+
+def describe_split_seals(split: SplitSeals) -> str:
+    """Return what split seals mean for the chain, and what to do."""
+    counts = " and ".join(map(str, split.counts))
+    cause = f"Kafka has shown validators different logs, and they have sealed different blocks {split.height}"
+    advice = "continue from its last certified model as a new chain (`flobc docs reconfiguration`)"
+    if split.is_final:
+        return (
+            f"the chain has ended for good at block {split.height - 1}. {cause} ({counts} seals, but {split.quorum} "
+            f"must agree); {advice}."
+        )
+    return (
+        f"the chain cannot continue on this log. {cause}, so this log's block cannot get {split.quorum} seals; move "
+        f"the chain to an empty log, or {advice}."
+    )

@@ -1,0 +1,91 @@
+"""CHAIN-55: services that have missed a record notice it, say so, and continue after a new start."""
+
+from __future__ import annotations
+
+import os
+import urllib.request
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from flobc.errors import LogLostError
+from flobc.ops.doctor import check_health_issues
+from flobc.ports.topics import Entry
+from flobc.protocol.messages import VoteBatch, get_record_type
+from flobc.runtime import log_mismatch
+from flobc.runtime.event_loop import EventLoop, Topics
+from flobc.runtime.log_mismatch import MismatchReport
+from tests.support.services import ServiceSimulation
+from tests.support.waiting import wait_until
+
+
+def hide_first_votes(topics: Topics, monkeypatch: pytest.MonkeyPatch) -> Topics:
+    """Make a reader of the log miss the first batch of votes, but only on its first reading."""
+    read = topics.log.read
+    hidden: list[Entry] = []
+
+    def read_with_gap(timeout_s: float) -> list[Entry]:
+        entries = read(timeout_s)
+        if not hidden:
+            hidden.extend([entry for entry in entries if entry.value[0] == get_record_type(VoteBatch)][:1])
+            return [entry for entry in entries if entry not in hidden]
+        return entries
+
+    monkeypatch.setattr(topics.log, "read", read_with_gap)
+    return topics
+
+
+def test_two_validators_and_a_ledger_miss_a_record(
+    simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The other two validators check the log as often, and never start again."""
+    monkeypatch.setattr("flobc.node.log_monitor.get_check_delay_ms", lambda *_, **__: 200)
+    open_topics = simulation.open_topics
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(simulation, "open_topics", lambda: hide_first_votes(open_topics(), monkeypatch))
+        simulation.start_ledger()
+        for index in (0, 1):
+            simulation.start_validator(index)
+        wait_until(lambda: simulation.models.get(simulation.genesis.initial_model) is not None, "the ledger's start")
+    for index in (2, 3):
+        simulation.start_validator(index)
+    for index in range(3):
+        simulation.start_trainer(index)
+
+    misled = [simulation.validators.pop(0)[0], simulation.validators.pop(1)[0], simulation.others.pop()]
+    wait_until(lambda: all(service.error for service in misled), "the end of the misled services")
+    assert [type(service.error) for service in misled] == [LogLostError] * 3
+    assert simulation.get_height(2) == 0
+
+    for index in (0, 1):
+        simulation.start_validator(index)
+    simulation.start_ledger()
+    simulation.wait_for_height(2)
+
+
+def read_gauge(loop: EventLoop) -> str:
+    address = loop.metrics.serve("127.0.0.1:0")
+    with closing(loop.metrics), urllib.request.urlopen(f"http://{address}/metrics") as answer:
+        lines = answer.read().decode().splitlines()
+    return next(line.split()[-1] for line in lines if line.startswith("flobc_log_mismatch"))
+
+
+def test_the_next_start_reports_a_mismatch_for_a_day(tmp_path: Path) -> None:
+    directory = tmp_path / "nodes" / "validator-0"
+    directory.mkdir(parents=True)
+    loop = EventLoop(workers=1)
+    MismatchReport(directory, loop).restart(LogLostError("Kafka now has other records."))
+    assert isinstance(loop.failure, LogLostError)
+
+    MismatchReport(directory, loop)
+    (finding,) = check_health_issues(tmp_path)
+    assert (finding.level, finding.check) == ("warning", "validator-0")
+    assert finding.message.startswith("Kafka now has other records. It has started again")
+    assert read_gauge(loop) == "1.0"
+
+    os.utime(directory / log_mismatch.FILE_NAME, (0, 0))
+    loop = EventLoop(workers=1)
+    MismatchReport(directory, loop)
+    assert not list(check_health_issues(tmp_path))
+    assert read_gauge(loop) == "0.0"
