@@ -49,6 +49,9 @@ chain:
   # How long a round waits for late trainers, such as 30s. "" means what `flobc run` chooses, usually 1min. It can change
   # while the chain trains.
   roundTimeout: ""
+  # The share of the trainers whose updates a round needs, such as 50%. Trainers that were scaled down or are on probation
+  # do not count. "" means two thirds. It can change while the chain trains, and while it waits for lost trainers.
+  minAttendance: ""
   # The task; digits and synthetic need no external data.
   task: digits
   # The seed for the data shards and the first model.
@@ -83,6 +86,7 @@ genesis:
   # Who may join as a trainer: invite (anyone with an invitation), allowlist (founders only) or open (anyone).
   admission: invite
   # The number of trainers in the genesis; null means all trainers of the install. Later trainers begin on probation.
+  # Rounds need two thirds of the founders from the start, so count only trainers that will run.
   founders: null
   # The operator's key, which signs invitations.
   operator:

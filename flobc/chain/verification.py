@@ -16,6 +16,7 @@ except that no log leads to them.
 from __future__ import annotations
 
 import dataclasses
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -27,6 +28,7 @@ from flobc.chain.privacy_spent import compute_spending, read_spending
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.export import GENESIS, LOG, get_block_entry, get_model_entry, get_payload_entry
 from flobc.chain.round_observers import Progress
+from flobc.chain.trainer_rounds import TrainerRounds, list_block_trainers, list_trainer_rounds
 from flobc.chain.update_readers import describe_readers
 from flobc.errors import DataError, IncompleteError, VerificationError
 from flobc.node.round_results import find_result_defect, get_used
@@ -65,6 +67,7 @@ class VerifyReport:
         reconfigurations: Heights of the blocks that changed validators, trainers or params.
         has_log: False if blocks came from ledgers or their export, which store no log.
         readers: Who could read the updates, in words.
+        trainers: In how many of the verified blocks each trainer has an update, the one with the fewest first.
         files: How many files are ``proven``, and the paths of all others as the keys of ``unchecked``. Only ``verify``
             lists files.
     """
@@ -85,6 +88,7 @@ class VerifyReport:
     reconfigurations: tuple[int, ...] = ()
     has_log: bool = True
     readers: str = ""
+    trainers: tuple[TrainerRounds, ...] = ()
     files: Inventory = dataclasses.field(default_factory=Inventory, compare=False)
 
     @property
@@ -277,12 +281,14 @@ class Verification:
         full: Whether to recompute the models.
         progress: Called after each block with its height and the newest known height.
         base: The model and the moments to start from, if this segment continues one that was verified just before.
+        counted_height: The blocks up to this height are not added to ``trainer_rounds``; other segments have them.
 
     Attributes:
         state: The newest state that the log gives.
         headers: The digests of the verified headers.
         missing: Why the first skipped model was not recomputed, as a clause.
         gaps: What each skipped model lacks, by height.
+        trainer_rounds: The number of verified blocks with an update of each trainer, by its key.
     """
 
     def __init__(
@@ -292,8 +298,10 @@ class Verification:
         full: bool,
         progress: Progress | None = None,
         base: Mapping[bytes, Vector] | None = None,
+        counted_height: int = 0,
     ) -> None:
         self._reader = reader
+        self._counted_height = counted_height
         self._progress = progress
         self.state = reader.begin()
 
@@ -317,6 +325,7 @@ class Verification:
         self.headers: set[bytes] = set()
         self.missing = ""
         self.gaps: dict[int, Gap] = {}
+        self.trainer_rounds: Counter[bytes] = Counter(dict.fromkeys(self.state.core.trainers, 0))
         self._num_rejected = 0
         self._recomputed: list[int] = []
         self._certificate_only: list[int] = []
@@ -354,6 +363,7 @@ class Verification:
         self._fold_log()
         if self.state.height < self._reader.height:
             self._check_unlogged()
+        self.trainer_rounds.update(dict.fromkeys(self.state.core.trainers, 0))  # those that joined and stayed silent
 
         # The light client has seen only stored blocks. If the newest ones are missing, the log gives the head.
         head = self.state.head.header if self._unstored_heights else self._light_client.head
@@ -373,6 +383,7 @@ class Verification:
             log_lost=tuple(self._log_lost),
             reconfigurations=tuple(item.header.height for item in self._light_client.reconfigurations),
             readers=describe_readers(self._reader.genesis, self._light_client.reconfigurations),
+            trainers=list_trainer_rounds(self.trainer_rounds, self.state.get_name),
         )
 
     def build_inventory(self, proven: Iterable[str]) -> Inventory:
@@ -538,6 +549,9 @@ class Verification:
         defect = defect or find_unmasking_defect(self._params, block.body)
         if defect is not None:
             raise VerificationError(block.height, *defect)
+
+        if self._counted_height < block.height <= self._reader.height:
+            self.trainer_rounds.update(list_block_trainers(block))
 
         self._parent = block.header
         self.headers.add(compute_header_digest(block.header))

@@ -9,6 +9,7 @@ earlier part ends is the one from which the models of the later part are recompu
 from __future__ import annotations
 
 import dataclasses
+from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING
 from flobc.chain.inventory import Inventory, build_inventory
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import Progress
+from flobc.chain.trainer_rounds import list_trainer_rounds
 from flobc.chain.verification import (
     Gap,
     Verification,
@@ -121,6 +123,7 @@ class _JoinedSegments:
         self._num_blocks = 0
         self._num_rejected = 0
         self._headers: set[bytes] = set()
+        self._trainer_rounds: Counter[bytes] = Counter()
         self._files = Inventory()
         self._warnings: list[str] = []
 
@@ -145,7 +148,9 @@ class _JoinedSegments:
 
         # If this segment begins with the last verified block, recomputing continues from that block's model.
         base_vectors = self._vectors if reader.first == self._top_height else None
-        verification = Verification(reader, full=self._full, progress=self._progress, base=base_vectors)
+        verification = Verification(
+            reader, full=self._full, progress=self._progress, base=base_vectors, counted_height=self._top_height
+        )
         report = verification.run()
 
         self._add(report)
@@ -153,6 +158,7 @@ class _JoinedSegments:
         self._headers |= verification.headers & {self._expected_head}  # only the expected head is looked up later
         self._missing_data = self._missing_data or verification.missing
         self._gaps |= verification.gaps
+        self._trainer_rounds.update(verification.trainer_rounds)
 
         segment_height = min(report.height, reader.height)
         if self._top_report is not None and segment_height <= self._top_height:
@@ -244,6 +250,9 @@ class _JoinedSegments:
 
         if self._state is not None:
             report = mark_forgotten(report, self._gaps, self._state)
+            report = dataclasses.replace(
+                report, trainers=list_trainer_rounds(self._trainer_rounds, self._state.get_name)
+            )
         return dataclasses.replace(report, warnings=(*self._warnings, *describe_skipped(report, self._missing_data)))
 
 

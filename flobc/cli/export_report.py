@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import asdict
 from typing import Any
 
+from flobc.chain.trainer_rounds import describe_trainer_rounds
 from flobc.chain.update_readers import describe_readers
 from flobc.cli.inventory_report import show_verdict
 from flobc.cli.model_report import describe_study, show_study, show_writer
@@ -33,6 +34,7 @@ def _describe_delivery(delivery: Delivery) -> dict[str, Any]:
         "protocol": outcome.study.genesis.version,
         "has_chain": delivery.has_chain,
         "height": delivery.height,
+        "trainers": list(map(asdict, delivery.trainers)),
         "recomputed": {name: report.recomputed for name, report in outcome.reports.items()},
         "signers": sorted(outcome.reports),
         "without_report": _list_absences(delivery),
@@ -51,6 +53,8 @@ def show_export(report: ExportReport) -> Iterator[tuple[str, str]]:
             best = f"the best one of the verified chain, of round {delivery.height}"
             proof = best if delivery.has_chain else "the folder has no chain of it"
             yield "model", f"{delivery.model.hex()[:12]}; {proof}"
+        if delivery.has_chain:
+            yield "trainers", describe_trainer_rounds(delivery.trainers, delivery.num_rounds)
         if outcome.study.proposed.proposal.rounds:
             yield "updates", describe_readers(outcome.study.genesis)
             yield "recomputed, as reported", describe_recomputed(outcome)

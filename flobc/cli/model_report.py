@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from flobc.analysis.problem_notices import describe_site_table, list_site_warnings
 from flobc.analysis.site_table import SiteTable, describe_cells, list_cells
+from flobc.chain.trainer_rounds import describe_trainer_rounds, list_trainer_rounds
 from flobc.chain.update_readers import describe_readers
 from flobc.chain.verification import describe_span
 from flobc.cli.inventory_report import show_verdict
@@ -75,6 +77,8 @@ def show_model_report(report: ModelReport) -> Iterator[tuple[str, str]]:
         heights = _join([str(item.header.height) for item in report.reconfigurations])
         yield "reconfigured", f"validators changed members or settings in block {heights}"
 
+    trainers = list_trainer_rounds(report.history.trained, partial(_get_trainer_name, report))
+    yield "trainers", describe_trainer_rounds(trainers, len(report.history.heights))
     yield "updates", describe_readers(report.genesis, report.reconfigurations)
     yield "privacy", _show_privacy(report)
     yield "written by", show_writer(report.release, genesis.version)

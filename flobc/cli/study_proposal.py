@@ -66,7 +66,7 @@ _REFUSED = {
     **dict.fromkeys(("--trainers", "--validators", "--admission", "--max-trainers", "--max-joins"), _BY_MEMBERS),
     **dict.fromkeys(("--partition", "--validator-partition"), "each site has its own data; leave it out"),
     "--sync": "only bsp counts the sites of a round; leave it out",
-    "--min-updates": "--min-sites sets it; use that",
+    **dict.fromkeys(("--min-updates", "--min-attendance"), "--min-sites sets it; use that"),
     "--data-dir": "--data names the examples from which the model is described; use that",
     "--task": "the task follows the study's name; write flobc study propose NAME TASK",
     "--attack": "services contain no attacks; leave it out, or use flobc run",
@@ -165,7 +165,8 @@ _terms_options = bundle(
     option(
         "--min-sites",
         whole(1, 256),
-        "fewest sites of the study, and of each step (default: 3; with secure aggregation: all; without training: 1)",
+        "fewest sites of the study, and of each step (default: two thirds, at least 3; with secure aggregation: all; "
+        "without training: 1)",
         section=_TERMS,
     ),
     option("--min-validators", whole(1, 256), "fewest sites that also validate (default: 2)", section=_TERMS),

@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from flobc.analysis.absences import read_attendance
+from flobc.analysis.absences import read_attendance, read_trainer_rounds
 from flobc.analysis.contribution_statement import build_card_section
 from flobc.analysis.problem_notices import list_site_warnings
 from flobc.analysis.site_table import describe_cells, list_cells, read_site_table
@@ -16,6 +16,7 @@ from flobc.chain.annotations import Annotations, SiteNodes, StudySummary
 from flobc.chain.privacy_spent import read_spending
 from flobc.chain.readers import ChainReader
 from flobc.chain.summary import read_header_metrics
+from flobc.chain.trainer_rounds import describe_others
 from flobc.chain.update_readers import describe_readers
 from flobc.config.run_parameters import describe_site_scores
 from flobc.errors import FlobcError
@@ -31,6 +32,8 @@ _METADATA = re.compile(r"---\n.*?\n---\n", re.DOTALL)
 _HOW_TO_CHECK = (
     "To check the consents, get the federation's id from a member and run `flobc verify FOLDER --federation ID`."
 )
+_MAX_TRAINERS = 50
+"""Of more trainers, the card lists those that were in the fewest rounds."""
 _RULES = ("sync", "scoring", "aggregator", "weight_by", "trust", "server_optimizer", "codec")
 
 
@@ -85,6 +88,7 @@ def build_card(
         _describe_rules(reader, manifest),
         _describe_privacy(reader),
         _describe_trainers(reader, height, annotations),
+        _describe_rounds(reader, height, annotations),
         build_card_section(reader, height, _label_nodes(annotations)),
     ]
     return "\n\n".join(section.strip() for section in sections if section.strip()) + "\n"
@@ -233,7 +237,7 @@ def _describe_trainers(reader: ChainReader, height: int, annotations: Annotation
         return f"## Trainers\n\nThe export could not read the state of block {height}, which says who took part."
 
     opening = (
-        f"## Trainers\n\nAt block {height}, {attendance.taking_part} of {len(attendance.trainers)} trainers took part."
+        f"## Trainers\n\nAt block {height}, {attendance.num_present} of {len(attendance.trainers)} trainers took part."
     )
     if not attendance.absences:
         return opening
@@ -244,6 +248,21 @@ def _describe_trainers(reader: ChainReader, height: int, annotations: Annotation
     ]
     table = "\n".join(build_table(("absent trainer", "updates", "cause"), rows))
     return f"{opening} The model may be worse on data like that of the others.\n\n{table}"
+
+
+def _describe_rounds(reader: ChainReader, height: int, annotations: Annotations) -> str:
+    """Return a table of in how many of the stored rounds up to this height each trainer was."""
+    labels = _label_nodes(annotations)
+    trainers, num_rounds = read_trainer_rounds(reader, height, lambda key: labels.get(key, f"`{key.hex()}`"))
+    if not num_rounds:
+        return ""
+
+    rows = [(trainer.name, str(trainer.rounds)) for trainer in trainers[:_MAX_TRAINERS]]
+    stored = "" if num_rounds == height else " stored"
+    paragraphs = ["\n".join(build_table(("trainer", f"rounds with its update, of {num_rounds}{stored}"), rows))]
+    if others := trainers[_MAX_TRAINERS:]:
+        paragraphs.append(f"Not listed: {describe_others(others)} rounds. `flobc verify --json` lists all.")
+    return "\n\n".join(paragraphs)
 
 
 def _describe_privacy(reader: ChainReader) -> str:

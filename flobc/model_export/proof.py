@@ -25,6 +25,7 @@ from flobc.chain.inventory import Inventory, build_inventory, list_files, requir
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.base import STUDY
 from flobc.chain.run_directory import require_usable
+from flobc.chain.trainer_rounds import list_block_trainers
 from flobc.chain.verification import require_chain_id
 from flobc.errors import DataError, IncompleteError, ProtocolError, UsageError, VerificationError, VersionError
 from flobc.learning.data.task_uri import ENCODING, format_encoding
@@ -490,7 +491,7 @@ def _read_history(
         header_digests.append(compute_header_digest(last_header))
         first_height = heights.start or block.height  # the start is 0 only before the first block
         heights = range(first_height, block.height + 1)
-        blocks_by_trainer.update({decision.trainer for decision in block.body.decisions})
+        blocks_by_trainer.update(list_block_trainers(block))
         _, configuration = find_configuration(genesis, reconfigurations, block.height)
         totals.add_block(configuration.params, block)
         for header in block.body.headers:

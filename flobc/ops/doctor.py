@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import platform
+import shlex
 import ssl
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -44,6 +45,7 @@ from flobc.analysis.data_coverage import DataCoverage
 from flobc.analysis.directory_commands import find_commands
 from flobc.analysis.problem_notices import Notice, NoticeWatch, list_sentences, read_watch
 from flobc.analysis.recent_rounds import WINDOW
+from flobc.analysis.stalled_round import find_stalled_round
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
 from flobc.chain.block_checks import read_certified_state
 from flobc.chain.local_system_directory import is_system_directory, list_processes, load_plan
@@ -55,6 +57,7 @@ from flobc.errors import FlobcError, UsageError
 from flobc.node.log_monitor import describe_split_seals
 from flobc.node.retention import compute_updates_window_s
 from flobc.ops.local.data_coverage import find_system_coverage
+from flobc.ops.open_round import read_open_round
 from flobc.ports.http_proxy import HttpProxy
 from flobc.ports.ledger_client import LedgerPeer, build_light_client
 from flobc.ports.stores import Usage
@@ -62,6 +65,7 @@ from flobc.ports.tls_diagnosis import ask_for_expiry, connect_directly
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import Backstop, Block, compute_header_digest
 from flobc.protocol.certificates import get_configured_at
+from flobc.protocol.consensus.due_trainers import list_due_trainers
 from flobc.protocol.consensus.node_names import get_names
 from flobc.protocol.consensus.reconfiguration import list_unconfirmed
 from flobc.protocol.consensus.state import ChainState
@@ -69,6 +73,7 @@ from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Seal, read_record, verify_message
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_divergence import SplitSeals, judge_seals
+from flobc.protocol.sync_schemes import count_needed
 from flobc.protocol.versions import PROTOCOL_VERSION
 from flobc.runtime import connection_monitor, log_mismatch
 from flobc.runtime.connection_monitor import describe_expiry, describe_throttling, is_expiring, read_expiries
@@ -96,6 +101,8 @@ VOTE_BLOCKS = 20
 MAX_NAMED = 5
 CONVERGENCE = "convergence"
 """The name of the check that says that the model has converged."""
+ATTENDANCE = "attendance"
+"""The name of the check that says whether rounds get the updates of enough trainers."""
 _LOG_TAIL_BYTES = 4_096
 _TIMEOUTS = Timeouts(call_s=5.0, stream_s=10.0, retry_s=1.0)
 
@@ -824,6 +831,76 @@ class DoctorTarget:
     rounds: int | None = None
 
 
+def check_open_round(target: DoctorTarget, genesis: Genesis) -> Iterator[CheckResult]:
+    """Yield whether rounds get the updates of enough trainers. Other checks report servers that fail."""
+    try:
+        with closing(LedgerClient(target.ledgers, find_tls(), _TIMEOUTS)) as client:
+            state = read_certified_state(genesis, client)
+            is_study = client.get_study() is not None
+    except FlobcError:
+        return
+
+    is_finished = 0 < (target.rounds or 0) <= state.height
+    try:
+        if target.kafka is not None and not is_finished:
+            state = read_open_round(target.kafka, state)
+        yield check_attendance(state, target, is_study=is_study)
+    except FlobcError as error:
+        yield CheckResult("warning", ATTENDANCE, f"not checked: {error}")
+
+
+def check_attendance(state: ChainState, target: DoctorTarget, *, is_study: bool = False) -> CheckResult:
+    """Return for which trainers the open round waits after its deadline, or else how many more may fail (SYNC-30).
+
+    Raises:
+        UsageError: If the round needs a plug-in that is not allowed here.
+    """
+    stalled_round = find_stalled_round(state)
+    if stalled_round is None:
+        return _check_spare_trainers(state)
+
+    message = (
+        f"{stalled_round.describe()}. Start those that do not run. If a trainer has published its update, Kafka "
+        "withholds it; see `flobc docs ChainStalled`."
+    )
+    if stalled_round.option is None or is_study:  # no plan can change a study's params
+        return CheckResult("warning", ATTENDANCE, message)
+
+    message += " Continue without them only if they are gone, and you trust most of the others."
+    return CheckResult("warning", ATTENDANCE, message, _build_attendance_command(target, state, stalled_round.option))
+
+
+def _check_spare_trainers(state: ChainState) -> CheckResult:
+    """Return how many of the due trainers a round needs. It is a warning if silent ones have left none to spare."""
+    due_trainers = list_due_trainers(state.core.trust, state.core.trainers)
+    num_needed = count_needed(state.params.sync, len(due_trainers))
+    message = f"a round needs updates of {num_needed} of the {show_count(len(due_trainers), 'trainer')} that are due"
+
+    absent_trainers = {absence.trainer for absence in compute_attendance(state.params, state.core).absences}
+    silent_names = sorted(map(state.get_name, absent_trainers.intersection(due_trainers)))
+    if not silent_names or not num_needed or len(due_trainers) - len(silent_names) > num_needed:
+        return CheckResult("ok", ATTENDANCE, message)
+
+    names = ", ".join(silent_names[:MAX_NAMED]) + (", ..." if len(silent_names) > MAX_NAMED else "")
+    return CheckResult("warning", ATTENDANCE, f"{message}, so one more silent trainer stalls the chain; start {names}.")
+
+
+def _build_attendance_command(target: DoctorTarget, state: ChainState, option: str) -> str:
+    """Return the command line that proposes and approves a plan with this ``--min-attendance``."""
+    plan_name = f"attendance-{state.height}-{option.rstrip('%')}.plan"
+    if target.root is not None and is_system_directory(target.root):
+        location = shlex.quote(str(target.root))
+        plan = shlex.quote(str(target.root / plan_name))
+        approval = f"--dir {location}"
+    else:
+        location = ",".join(target.ledgers)
+        plan = plan_name
+        approval = f"--genesis GENESIS --kafka {target.kafka} --ledger {location}" + " --key KEY" * state.quorum
+
+    propose = f"flobc ops reconfigure propose {location} --min-attendance {option} --out {plan}"
+    return f"{propose} && flobc ops reconfigure approve {plan} {approval} --yes --wait"
+
+
 def find_target(root: Path) -> DoctorTarget:
     """Return what to examine for a chain's directory.
 
@@ -889,3 +966,4 @@ def examine(target: DoctorTarget) -> Iterator[CheckResult]:
         yield from check_heads(target.ledgers, target.genesis)
         if target.genesis is not None:
             yield from check_participation(target.ledgers, target.genesis, target.root)
+            yield from check_open_round(target, target.genesis)

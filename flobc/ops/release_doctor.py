@@ -10,6 +10,7 @@ import json
 import re
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from functools import partial
 
 from flobc.adapters.kubernetes.release import LEDGER_PORT, Pod, Release, Workload
@@ -18,6 +19,7 @@ from flobc.analysis.data_coverage import DataCoverage
 from flobc.chain.annotations import Annotations
 from flobc.errors import FlobcError, UsageError
 from flobc.ops.doctor import (
+    ATTENDANCE,
     CONVERGENCE,
     WARNING_FILES,
     CheckResult,
@@ -161,10 +163,15 @@ def _build_doctor_command(release: Release, ledgers: Workload, rounds: int) -> l
 def name_release(
     finding: CheckResult, release: Release, rounds: int, coverage: DataCoverage | None = None
 ) -> CheckResult:
-    """Return a finding of convergence with this release's commands and coverage, and any other finding as it is.
+    """Return a finding of attendance or convergence with this release's commands, and any other finding as it is.
 
     A pod knows neither its release nor the other pods. A study's finding has no commands, and stays as it is.
     """
+    share = re.search(r"--min-attendance (\d+%)", finding.fix or "")
+    if finding.check == ATTENDANCE and share is not None:
+        upgrade = f"helm upgrade {release.name} CHART -n {release.namespace} --reuse-values"
+        return replace(finding, fix=f"{upgrade} --set chain.minAttendance={share[1]}")
+
     height = re.search(r"--set rounds=(\d+)", finding.message)
     if finding.check != CONVERGENCE or height is None:
         return finding

@@ -14,6 +14,7 @@ from flobc.analysis.contribution import Account, ContributionTotals, estimate_bl
 from flobc.analysis.convergence import ANY_CHAIN, describe_convergence
 from flobc.analysis.problem_notices import KINDS, Kind, Notice, NoticeWatch
 from flobc.analysis.recent_rounds import RecentRounds
+from flobc.analysis.stalled_round import StalledRound, find_stalled_round
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
 from flobc.chain.privacy_spent import compute_spending
 from flobc.learning.user_code.task_names import is_script
@@ -253,7 +254,7 @@ _LATE_TYPES = (3, 4, 11)
 
 def compute_description_key(state: ChainState) -> tuple[int, int]:
     """Return a value that changes whenever the metrics of ``describe_chain`` do."""
-    return state.configured_at, compute_attendance(state.params, state.core).taking_part
+    return state.configured_at, compute_attendance(state.params, state.core).num_present
 
 
 def describe_chain(meter: Meter, state: ChainState) -> None:
@@ -266,7 +267,7 @@ def describe_chain(meter: Meter, state: ChainState) -> None:
         1,
         chain=state.chain.hex()[:SHOWN_DIGITS],
         task=genesis.task,
-        ratio=f"{compute_attendance(params, state.core).taking_part}:{len(state.validators)}",
+        ratio=f"{compute_attendance(params, state.core).num_present}:{len(state.validators)}",
         sync=params.sync.scheme,
         trust=params.trust.policy,
         rule=params.aggregation.rule,
@@ -398,6 +399,7 @@ class ChainMetrics:
         self._num_names: int | None = None
         self._logged_kinds: set[Kind] = set()
         self._convergence_logged_at: int | None = None
+        self._stalled_round: StalledRound | None = None
 
         self._describe(state)
         note_height(meter, state.height)
@@ -406,6 +408,7 @@ class ChainMetrics:
     def start_counting(self) -> None:
         """Let all further records change the counters too. Call this when the service has caught up with the log."""
         self._is_counting = True
+        self._log_stall()
 
     def _describe(self, state: ChainState) -> None:
         """Describe the configuration and name its validators, if they or the number of trainers have changed."""
@@ -460,6 +463,21 @@ class ChainMetrics:
             self._end_stage("seal")
             self._on_block(state_after)
         self._measure_round_stage(step)
+        self._note_stall(state_after)
+
+    def _note_stall(self, state: ChainState) -> None:
+        """Set how many updates the open round lacks after its deadline, and log once for which trainers it waits."""
+        stalled_round = find_stalled_round(state)
+        self._meter.set("flobc_trainers", 0 if stalled_round is None else stalled_round.num_lacking, standing="lacking")
+
+        was_stalled = self._stalled_round is not None
+        self._stalled_round = stalled_round
+        if self._is_counting and not was_stalled:
+            self._log_stall()
+
+    def _log_stall(self) -> None:
+        if self._stalled_round is not None:
+            logger.warning("after its deadline, %s; see flobc doctor", self._stalled_round.describe())
 
     def _measure_round_stage(self, step: Step) -> None:
         """Record the duration of the round's stage that this record has ended, if any: collect, score or aggregate.
@@ -537,6 +555,7 @@ class ChainMetrics:
         meter.set("flobc_updates_pending", len(state.core.pending))
         meter.set("flobc_trainers", len(state.core.trainers), standing="admitted")
         meter.set("flobc_trainers", len(state.round_view.active), standing="active")
+        meter.set("flobc_trainers", len(state.due_trainers), standing="due")
 
         self._heard_by_round[-1].update(vote.validator for votes in block.body.votes for vote in votes.votes)
         self._heard_by_round[-1].update(seal.validator for seal in block.certificate)
@@ -575,7 +594,7 @@ class ChainMetrics:
             )
 
         notices = [notice for notice in self._watch.list_notices() if not notice.has_ended]
-        count_notices(self._meter, notices + absence_notices)
+        count_notices(self._meter, notices + [notice for notice in absence_notices if not notice.has_ended])
         self.notices.replace(notices, self._annotations)
         if not self._is_counting:
             return

@@ -113,6 +113,8 @@ def test_a_round_that_lacks_a_trainer_still_closes_after_all_trainers_stopped(
         "--round-timeout",
         "6s",
         "--barrier-only-at-timeout",
+        "--min-attendance",
+        "50%",
     )
     with (
         whole_system(tmp_path / "chain", options, ledgers=1, kafka=kafka_address) as system,

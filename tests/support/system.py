@@ -31,10 +31,11 @@ from flobc.ops.local import system as local_system
 from flobc.ops.local.kafka import find_runner
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import compute_header_digest
-from flobc.protocol.consensus.state import ChainState, build_identity_key
+from flobc.protocol.consensus.state import ChainState, build_identity_key, build_round_view, is_decided
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.consensus.voting import is_base_open
 from flobc.protocol.identity import Identity
+from flobc.protocol.sync_schemes import has_enough
 from tests.support import warm_launcher
 from tests.support.costs import count_system
 from tests.support.freezing import frozen
@@ -292,15 +293,17 @@ class WholeSystem:
         return heads
 
     def _has_open_update(self, state: ChainState) -> bool:
-        """Return whether an update will cause another block, at the latest at the deadline of the round."""
+        """Return whether the stored updates will cause another block, at the latest at the deadline of the round."""
         stored = Counter(
-            header.update_id
+            header
             for folder in self.root.glob("nodes/validator-*/payloads")
             for header in FilePayloads(folder).list_headers()
             if is_base_open(state, header.trainer, header.base_height)
             and (header.update_id in state.core.pending or build_identity_key(header) not in state.core.known)
         )
-        return state.round_view.decided_updates > 0 or max(stored.values(), default=0) >= state.quorum
+        decided = {item.header for item in state.core.pending.values() if is_decided(state, item)}
+        headers = decided | {header for header, count in stored.items() if count >= state.quorum}
+        return has_enough(state.params.sync, build_round_view(state, list(headers)))
 
     def read_state(self) -> ChainState:
         """Return the state at the end of the log.

@@ -202,7 +202,7 @@ replicas: {{ $live.spec.replicas }}
 {{ include "flobc.name" .root }}-dashboard-{{ base .path | trimSuffix ".json" }}
 {{- end -}}
 
-{{/* chain.trust, chain.sync and chain.roundTimeout as options, followed by chain.options; as a list. */}}
+{{/* The values of flobc.ruleFlags as options, followed by chain.options; as a list. */}}
 {{- define "flobc.chainOptions" -}}
 {{- $options := list -}}
 {{- range $key, $flag := include "flobc.ruleFlags" . | fromYaml -}}
@@ -217,6 +217,7 @@ replicas: {{ $live.spec.replicas }}
 trust: --trust
 sync: --sync
 roundTimeout: --round-timeout
+minAttendance: --min-attendance
 {{- end -}}
 
 {{/* The options of `flobc ops genesis`, as a list. The genesis Job adds those for the trainers of the install. */}}

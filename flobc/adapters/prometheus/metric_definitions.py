@@ -95,7 +95,12 @@ CHAIN = (
         ("reason",),
     ),
     Metric("flobc_updates_pending", "Updates in the log that were still undecided after the newest block."),
-    Metric("flobc_trainers", "Admitted trainers, and the active ones for which rounds wait.", ("standing",)),
+    Metric(
+        "flobc_trainers",
+        "Admitted trainers, the active ones for which rounds wait, the due ones of which a round needs enough, and how "
+        "many the open round is lacking after its deadline.",
+        ("standing",),
+    ),
     Metric(
         "flobc_trainers_absent",
         "Admitted trainers that do not take part: stopped, failed, budget_spent, finished, deadline or unknown.",

@@ -13,11 +13,12 @@ from flobc.analysis.absences import Attendance, read_attendance
 from flobc.analysis.convergence import ChainCommands, build_release_commands, describe_convergence
 from flobc.analysis.directory_commands import find_commands
 from flobc.analysis.problem_notices import NoticeWatch, describe_notice, describe_site_table, list_sentences
+from flobc.analysis.stalled_round import find_stalled_round
 from flobc.chain.annotations import Annotations
-from flobc.chain.block_checks import read_certified_block
+from flobc.chain.block_checks import read_certified_block, read_newest_state
 from flobc.chain.influence_bounds import describe_influence
 from flobc.chain.liar_tolerance import describe_liar_tolerance
-from flobc.chain.local_system_directory import is_system_directory, list_processes
+from flobc.chain.local_system_directory import is_served, is_system_directory, list_processes, load_plan
 from flobc.chain.offchain_metadata import find_last_height
 from flobc.chain.privacy_spent import describe_spending, read_spending
 from flobc.chain.run_directory import is_run_directory, load_settings
@@ -102,6 +103,10 @@ def status(location: ChainLocation, console: Console) -> None:
     data["notices"] = [describe_notice(notice, annotations) for notice in notices]
     shown += [("notice", sentence) for sentence in list_sentences(notices, annotations)]
 
+    stall = describe_stall(reader, path)
+    data |= stall
+    shown += describe_fields(stall)
+
     data["converged"] = bool(watch.find_convergence())
     if data["converged"]:
         commands = find_chain_commands(location)
@@ -112,6 +117,20 @@ def status(location: ChainLocation, console: Console) -> None:
     console.answer(data, shown)
     if table is not None and not console.json:
         print_site_measurements(table)
+
+
+def describe_stall(reader: ChainReader, path: Path | None) -> dict[str, object]:
+    """Return as JSON data for which trainers a running system's round waits after its deadline; nothing if for none."""
+    if path is None or not is_system_directory(path) or not is_served(path):
+        return {}
+    from flobc.ops.open_round import read_open_round  # noqa: PLC0415 - loads the Kafka client
+
+    try:
+        stalled_round = find_stalled_round(read_open_round(load_plan(path).kafka, read_newest_state(reader)))
+    except FlobcError as error:
+        Console().warn(f"The open round is not shown: {error}")
+        return {}
+    return {} if stalled_round is None else {"stalled": f"{stalled_round.describe()}; see flobc doctor"}
 
 
 def describe_tolerance(reader: ChainReader, path: Path | None) -> dict[str, object]:

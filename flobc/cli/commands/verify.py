@@ -20,6 +20,7 @@ from flobc.chain.offchain_metadata import load_sites
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.base import STUDY
 from flobc.chain.run_directory import SITE_NODES
+from flobc.chain.trainer_rounds import describe_trainer_rounds
 from flobc.chain.verification import VerifyReport, count_blocks, require_chain_id, require_complete, require_head
 from flobc.chain.verify_segments import Segment, verify_segments
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options
@@ -362,6 +363,7 @@ def show_report(report: VerifyReport, *, full: bool) -> Fields:
     yield "blocks", f"{report.blocks_checked} checked: links, certificates, bodies{log_clause}"
     if report.reconfigurations:
         yield "reconfigured", f"by block {', '.join(map(str, report.reconfigurations))}"
+    yield "trainers", describe_trainer_rounds(report.trainers, report.blocks_checked)
     yield "models", models_text
     yield "records", describe_rejected(report.rejected_records)
     yield "updates", report.readers

@@ -13,7 +13,7 @@ ADR 46 explains the design. A suspicion that a member can refute comes from SWIM
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError
@@ -156,7 +156,30 @@ def update_statuses(state: ChainState, closing: Closing, decisions: Sequence[Dec
             last_decided_height=core.height + 1,
         )
 
+    if decisions:
+        trainers |= _count_attendance(state, closing, trainers)
     return replace(state, core=replace(core, trainers=trainers))
+
+
+def _count_attendance(
+    state: ChainState, closing: Closing, trainers: Mapping[bytes, TrainerEntry]
+) -> dict[bytes, TrainerEntry]:
+    """Return the entries of the trainers that attended the open round or were absent from it, with that counted.
+
+    No rule reads these numbers. They keep a long absence visible after the trainer has returned (SYNC-32).
+    """
+    attending = state.round_view.decided_trainers
+    counted = {
+        key: replace_fields(trainers[key], rounds_attended=trainers[key].rounds_attended + 1) for key in attending
+    }
+
+    for key in state.core.samples.get(state.core.height, trainers):
+        entry = trainers[key]
+        # A round that closes with a majority leaves out the slowest trainers on purpose.
+        is_only_slower = closing is Closing.MAJORITY and entry.missed < state.params.sync.liveness_rounds
+        if key not in counted and not is_only_slower:
+            counted[key] = replace_fields(entry, rounds_absent=entry.rounds_absent + 1)
+    return counted
 
 
 def _list_late_trainers(state: ChainState, closing: Closing) -> list[bytes]:

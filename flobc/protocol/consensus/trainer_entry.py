@@ -10,7 +10,7 @@ from flobc.protocol.messages import Status
 
 @dataclasses.dataclass(frozen=True)
 class TrainerEntry:
-    """The chain's data about one admitted trainer. The fields from ``status`` on follow SYNC-21 to SYNC-25.
+    """The chain's data about one admitted trainer. The fields from ``status`` on follow SYNC-21 to SYNC-32.
 
     Attributes:
         admitted_height: The last closed round when it was admitted.
@@ -28,6 +28,8 @@ class TrainerEntry:
         presence_height: The lowest height of its next Presence.
         returns: How often it has returned since its last scored update.
         last_decided_height: The last round in which one of its updates was decided.
+        rounds_attended: In how many rounds one of its updates was decided (SYNC-32).
+        rounds_absent: From how many rounds it was absent (SYNC-32).
     """
 
     admitted_height: U64
@@ -45,3 +47,5 @@ class TrainerEntry:
     presence_height: U64 = 0
     returns: U32 = 0
     last_decided_height: U64 | None = None
+    rounds_attended: U64 = 0
+    rounds_absent: U64 = 0

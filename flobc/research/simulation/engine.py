@@ -21,6 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
+from flobc.analysis.stalled_round import find_stalled_round
 from flobc.chain.liar_tolerance import describe_unused
 from flobc.chain.round_observers import Observer, TestReport
 from flobc.chain.run_directory import Stores
@@ -691,13 +692,15 @@ def explain_stop(state: ChainState) -> str:
             "missing validators."
         )
 
+    stalled_round = find_stalled_round(state)
+    if stalled_round is not None:
+        advice = "start more trainers"
+        if stalled_round.option is not None:
+            advice = f"start them, or give --min-attendance {stalled_round.option}"
+        return f"The chain stopped at height {state.height}: {stalled_round.describe()}; {advice}."
+
     voters = {key for pending_update in state.core.pending.values() for key in pending_update.votes}
     voters |= set(state.core.timeouts)
-    if len(voters) >= quorum and state.core.cohort is not None:
-        return (
-            f"The chain stopped at height {state.height}: secure aggregation needs the updates of "
-            f"{state.params.sync.min_updates} trainers, but has {state.round_view.decided_updates}; start others."
-        )
     return (
         f"The chain stopped at height {state.height}: {len(voters)} of {num_validators} validators voted in the "
         f"open round, but {quorum} must; start the missing validators or trainers."

@@ -24,6 +24,7 @@ from flobc.preparation.genesis_builder import FEWEST_HIDING, build_genesis, warn
 from flobc.preparation.resolve import explain_masking_minimum, resolve
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.params import MIN_MASKED_UPDATES
+from flobc.protocol.sync_schemes import SyncParams, count_needed
 from flobc.studies.results.disclosure import release
 from flobc.studies.results.figures import SiteFigures
 from flobc.studies.results.measuring import describe_site, is_cheap_alone
@@ -121,6 +122,7 @@ def build_proposal(
             "trainers": len(training_cards),
             "sync": "bsp",
             "min_updates": min_sites,
+            "min_attendance": 0,  # no plan could lower it, so only the minimum to which the sites consent may stop them
         }
         settings, loaded_task = resolve({**_inherit_settings(origin), **given, **fixed_settings}, purpose="study")
         can_compare = not has_capability(loaded_task, PartitionedTask)
@@ -234,7 +236,8 @@ def _choose_min_sites(terms: Terms, training_cards: list[Card], *, is_masked: bo
         # If a masked sum needs every site, an attacker gains no second sum by keeping one out (STUDY-27).
         default = len(training_cards)
     else:
-        default = min(FEWEST_HIDING, len(training_cards))
+        # With fewer than the usual attendance, Kafka's operator could make a few dishonest sites the majority.
+        default = max(min(FEWEST_HIDING, len(training_cards)), count_needed(SyncParams(), len(training_cards)))
 
     min_sites = terms.min_sites or default
     if min_sites > len(training_cards):

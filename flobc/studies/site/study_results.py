@@ -8,8 +8,10 @@ from contextlib import closing
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from flobc.analysis.absences import read_trainer_rounds
 from flobc.analysis.delivered_model import choose_height
 from flobc.chain.readers.export import ExportReader
+from flobc.chain.trainer_rounds import TrainerRounds
 from flobc.errors import DataError
 from flobc.learning.data.table_encoding import read_encoding
 from flobc.protocol.genesis import get_chain_id
@@ -51,6 +53,7 @@ class Delivery:
     """A study's ``outcome`` without the reports of other models, and what its chain says about its ``model``.
 
     ``training`` has sentences for the methods. ``settings`` are those of them that a series shows too.
+    ``trainers`` says in how many of the chain's ``num_rounds`` rounds each site was.
     """
 
     outcome: Outcome
@@ -60,6 +63,8 @@ class Delivery:
     remarks: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     has_chain: bool = False
     height: int | None = None
+    trainers: tuple[TrainerRounds, ...] = ()
+    num_rounds: int = 0
 
 
 def read_delivery(outcome: Outcome, chain: Path | None) -> Delivery:
@@ -82,6 +87,7 @@ def read_delivery(outcome: Outcome, chain: Path | None) -> Delivery:
         model_digest = reader.require_block(height).header.model if height else study.genesis.initial_model
         settings_sentences = tuple(describe_last_settings(reader))
         training_sentences, remarks = describe_training(reader, build_annotations(study).sites, height)
+        trainers, num_rounds = read_trainer_rounds(reader, reader.height, build_annotations(study).get_name)
         if reader.height < proposal.rounds:
             training_sentences += (
                 f"{proposal.rounds} rounds were planned, but too few sites' scripts had steps left.",
@@ -94,6 +100,8 @@ def read_delivery(outcome: Outcome, chain: Path | None) -> Delivery:
         remarks,
         has_chain=True,
         height=height,
+        trainers=trainers,
+        num_rounds=num_rounds,
     )
 
 

@@ -279,9 +279,10 @@ class TrainerHost:
         self._script = task if has_capability(task, ProcessTask) else None
         self._is_script_ending = False
 
-        self._sender = UpdateSender(updates, loop.scheduler, loop.fail)
+        self._has_kafka_failed = False
+        self._sender = UpdateSender(updates, loop.scheduler, self._on_kafka_failure)
         # A second sender, because a Presence must not wait behind a large update on a slow link.
-        self._presence_sender = UpdateSender(updates, loop.scheduler, loop.fail)
+        self._presence_sender = UpdateSender(updates, loop.scheduler, self._on_kafka_failure)
         self._last_presence: Upload | None = None
 
         self._trainers: list[HostedTrainer] = []
@@ -471,10 +472,17 @@ class TrainerHost:
             self._script.stop_processes()
         self._leave()
 
+    def _on_kafka_failure(self, error: FlobcError) -> None:
+        self._has_kafka_failed = True
+        self._loop.fail(error)
+
     def _leave(self) -> None:
-        """Tell the validators not to wait for these trainers, unless the chain is finished or Kafka was lost."""
+        """Tell the validators not to wait for these trainers, unless the chain is finished or Kafka ends the service.
+
+        A trainer that has left is not due. So an error of Kafka's choosing must not make it sign a leave (SYNC-26).
+        """
         is_over = self._pace.stop_height.is_reached(self._follower.state.height)
-        if not self._has_started or is_over or isinstance(self._loop.failure, LogLostError):
+        if not self._has_started or is_over or self._has_kafka_failed or isinstance(self._loop.failure, LogLostError):
             return
 
         for trainer in self._trainers:

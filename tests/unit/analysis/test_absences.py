@@ -82,6 +82,11 @@ def test_status_doctor_and_card_name_a_site_that_failed(root, tmp_path, capsys):
     card = (tmp_path / "model" / "README.md").read_text()
     assert "At block 3, 4 of 5 trainers took part." in card
     assert f"trainer-4, `{notice['keys'][0]}` | no update in any block | deadline" in card
+    assert f"rounds with its update, of 3 |\n| --- | --- |\n| trainer-4, `{notice['keys'][0]}` | 0 |" in card
+
+    for verified in (root, tmp_path / "model"):
+        assert main(["verify", str(verified)]) == 0
+        assert "of 3 rounds, trainer-4 in 0; trainer-0, trainer-1, trainer-2, trainer-3 in 3" in capsys.readouterr().out
 
 
 def test_metrics_count_a_site_that_failed(root):

@@ -1,0 +1,59 @@
+"""Read from the log how far the open round has come. A ledger has only the state of the last round that closed."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Sequence
+
+from flobc.adapters.kafka import read_newest
+from flobc.ports.topics import get_topic_names
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.consensus.state_machine import fold_log
+from flobc.protocol.messages import Seal, Timeout, read_record
+from flobc.runtime.settings import find_kafka
+
+_WINDOWS = (200, 5_000)
+"""How many of the newest records are read. Two rounds usually fit the first number; many trainers need the second."""
+
+
+def read_open_round(kafka: str, certified_state: ChainState) -> ChainState:
+    """Return ``follow_open_round`` for the log in the Kafka at this address.
+
+    Raises:
+        TransientError: If Kafka does not answer.
+        UsageError: If the log needs a plug-in that is not allowed here.
+    """
+    settings = dataclasses.replace(find_kafka(kafka, "doctor"), connect_timeout_s=5, request_timeout_s=5)
+    topic = get_topic_names(certified_state.genesis).log
+    return follow_open_round(certified_state, lambda count: [value for _, value in read_newest(settings, topic, count)])
+
+
+def follow_open_round(certified_state: ChainState, read_last: Callable[[int], Sequence[bytes]]) -> ChainState:
+    """Return the state with the open round's votes and timeouts, if a validator has seen its deadline pass.
+
+    The rules reject the older records, so it does not matter where the reading begins. The result serves only to
+    describe the round: its position in the log may be wrong.
+
+    Args:
+        certified_state: The state of the newest block. It is returned if the round is in time, or too long to read.
+        read_last: Returns at most this many of the log's newest records, oldest first.
+
+    Raises:
+        UsageError: If the log needs a plug-in that is not allowed here.
+    """
+    height = certified_state.height
+    for count in _WINDOWS:
+        records = read_last(count)
+        messages = list(map(read_record, records))
+
+        # Votes for the open round can precede the newest block's seals, but not those of the block before.
+        has_whole_round = len(records) < count or any(isinstance(one, Seal) and one.height < height for one in messages)
+        if not has_whole_round:
+            continue
+
+        state = certified_state
+        if any(isinstance(one, Timeout) and one.height > height for one in messages):
+            for step in fold_log(state, records):
+                state = step.after
+        return state
+    return certified_state
