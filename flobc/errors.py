@@ -4,6 +4,7 @@
 
     FlobcError
     ├── RemoteProtocolError     a peer broke a rule: reject the record, count it and continue
+    │   └── AuthenticationError no key that may send the record has signed it: blame no member
     ├── LocalProtocolError      this node was about to break a rule: stop before anything is published
     ├── PayloadFault            an update's payload breaks an objective rule: report the fault in a vote
     ├── TransientError          another process or service is not ready: retry after ``delay_s`` seconds
@@ -84,6 +85,18 @@ class ProtocolError(FlobcError):
 
 class RemoteProtocolError(ProtocolError):
     """A peer's bytes break a rule. The whole record is rejected and changes nothing."""
+
+
+class AuthenticationError(RemoteProtocolError):
+    """No key that may send a record has signed it, so any client may have written it.
+
+    Attributes:
+        claimed_sender: The key that the record names, if only its signature is wrong.
+    """
+
+    def __init__(self, rule: str, expected: str, actual: str, claimed_sender: bytes | None = None) -> None:
+        super().__init__(rule, expected, actual)
+        self.claimed_sender = claimed_sender
 
 
 class LocalProtocolError(ProtocolError):

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from flobc.learning.user_code.task_names import is_script
 from flobc.protocol.consensus.presence import are_too_few_left
 from flobc.protocol.genesis import Genesis, get_chain_id
-from flobc.protocol.messages import Presence, Status, get_record_type, read_record, verify_message
+from flobc.protocol.messages import Presence, Status, read_signed
 
 
 def has_ended_early(genesis: Genesis, records: Iterable[bytes], height: int) -> bool:
@@ -27,18 +27,14 @@ def has_ended_early(genesis: Genesis, records: Iterable[bytes], height: int) -> 
         return False
 
     chain_id = get_chain_id(genesis)
-    presence_prefix = bytes([get_record_type(Presence)])
+    trainers = set(genesis.trainers)
     newest_by_trainer: dict[bytes, Presence] = {}
     for data in records:
-        if data[:1] != presence_prefix:  # saves decoding all other records
-            continue
-        record = read_record(data)
-        if isinstance(record, Presence) and record.chain == chain_id and verify_message(record):
+        record = read_signed(data, Presence, chain_id, trainers)
+        if record is not None:
             newest_by_trainer[record.trainer] = record
 
     num_finished = sum(
-        record.status is Status.FINISHED and record.height <= height
-        for key, record in newest_by_trainer.items()
-        if key in genesis.trainers
+        record.status is Status.FINISHED and record.height <= height for record in newest_by_trainer.values()
     )
     return are_too_few_left(genesis.params, len(genesis.trainers), num_finished)

@@ -30,7 +30,7 @@ from flobc.chain.readers.export import GENESIS, LOG, get_block_entry, get_model_
 from flobc.chain.round_observers import Progress
 from flobc.chain.trainer_rounds import TrainerRounds, list_block_trainers, list_trainer_rounds
 from flobc.chain.update_readers import describe_readers
-from flobc.errors import DataError, IncompleteError, VerificationError
+from flobc.errors import AuthenticationError, DataError, IncompleteError, VerificationError
 from flobc.node.round_results import find_result_defect, get_used
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.erasure import is_forgotten
@@ -436,7 +436,8 @@ class Verification:
             self.state = step.after
             if step.broken is not None:
                 self._num_rejected += 1
-                self._note_rejected(step.record)
+                if not isinstance(step.broken, AuthenticationError):
+                    self._note_rejected(step.record)
                 continue
             if step.is_recovery:
                 self._check_lost_log()

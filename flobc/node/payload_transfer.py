@@ -4,9 +4,10 @@ Theory of operation: ``build_records`` splits a payload into records. On the oth
 topic's records in any order, lets the ``Assembler`` put payloads together, stores complete ones and reports their
 headers to the validator.
 
-Anyone may write to this topic. Only headers that the validator wants are accepted, and only chunks that match a signed
-header's Merkle root are kept. The number of open updates per trainer is bounded, so a flood from one trainer displaces
-only its own updates. ``get_positions`` gives the offsets from which to read again after a restart.
+Anyone may write to this topic. So a record is decoded only if a member has signed it, or if it is a chunk of an update
+that is being received (WIRE-17). Only headers that the validator wants are accepted, and only chunks that match a
+signed header's Merkle root are kept. The number of open updates per trainer is bounded, so a flood from one trainer
+displaces only its own updates. ``get_positions`` gives the offsets from which to read again after a restart.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from flobc.errors import RemoteProtocolError
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import Payload, PayloadStore
 from flobc.ports.topics import Entry
+from flobc.protocol.consensus.authentication import identify
 from flobc.protocol.consensus.state import build_identity_key
 from flobc.protocol.merkle import (
     chunk_digest,
@@ -31,12 +33,14 @@ from flobc.protocol.merkle import (
 )
 from flobc.protocol.messages import (
     Presence,
+    Record,
     Request,
     UpdateChunk,
     UpdateHeader,
     compute_update_id,
     decode_record,
     encode_record,
+    get_chunk_update,
     verify_header,
 )
 
@@ -75,9 +79,13 @@ class Assembler:
     ``wants`` returns whether validators can still vote on an update. All other updates are ignored. Each chunk is
     checked against the signed Merkle root on arrival, so forged chunks take no memory. A sender may repeat records
     after a restart, but each update is delivered only once.
+
+    Attributes:
+        num_taken: How many headers and chunks were not ignored.
     """
 
     def __init__(self, wants: Callable[[UpdateHeader], bool]) -> None:
+        self.num_taken = 0
         self._wants = wants
         self._open: dict[bytes, OrderedDict[bytes, _Unfinished]] = {}  # by trainer, then by update id
         self._trainers: dict[bytes, bytes] = {}  # of each open update
@@ -115,6 +123,7 @@ class Assembler:
         ):
             return None
 
+        self.num_taken += 1
         trainer_updates = self._open.setdefault(header.trainer, OrderedDict())
         trainer_updates[update_id] = _Unfinished(header)
         self._trainers[update_id] = header.trainer
@@ -133,6 +142,7 @@ class Assembler:
         if not verify_inclusion(leaf, chunk.index, header.num_chunks, chunk.proof, header.payload_root):
             return None
 
+        self.num_taken += 1
         unfinished.chunks[chunk.index] = chunk.payload
         unfinished.size_bytes += len(chunk.payload)
         return self._finish(unfinished, chunk.update)
@@ -181,6 +191,9 @@ class Receiver:
         deliver: Called with the headers of updates whose payloads are stored, in the order of their arrival.
         relay: Called with each request of a member. A Presence waits while a payload of its trainer is being stored.
         on_begun: Called with each update's id and its first record.
+        authenticate: Gets a record with its kind before it is decoded, and raises RemoteProtocolError unless a key
+            that may send it has signed it.
+        on_unused: Called with each record that adds nothing to a payload, and with its error if it has one.
     """
 
     def __init__(
@@ -191,6 +204,9 @@ class Receiver:
         deliver: Callable[[list[UpdateHeader]], None],
         relay: Callable[[Request], None],
         on_begun: Callable[[bytes, Entry], None] = lambda _update, _entry: None,
+        *,
+        authenticate: Callable[[type[Record], bytes], None] = lambda _kind, _record: None,
+        on_unused: Callable[[bytes, RemoteProtocolError | None], None] = lambda _record, _error: None,
     ) -> None:
         self._payloads = payloads
         self._scheduler = scheduler
@@ -198,13 +214,15 @@ class Receiver:
         self._deliver = deliver
         self._relay = relay
         self._on_begun = on_begun
+        self._authenticate = authenticate
+        self._on_unused = on_unused
 
         self._assembler = Assembler(lambda _: True)  # ``_take_part`` asks ``wants`` first
         self._next_offsets: dict[int, int] = {}  # by partition
         self._begun: dict[bytes, _Begun] = {}
         self._stored: set[bytes] = set()
         self._variants: dict[bytes, set[bytes]] = {}
-        self._storing: dict[bytes, list[Presence]] = {}  # by trainer: what waits for its payload
+        self._storing: dict[bytes, Presence | None] = {}  # by trainer: what waits for its payload
 
     def take(self, entries: list[Entry]) -> None:
         """Process records of the topic. The payloads that they complete are stored in one job."""
@@ -212,23 +230,41 @@ class Receiver:
         for entry in entries:
             self._next_offsets[entry.partition] = entry.offset + 1
             try:
-                record = decode_record(entry.value)
+                record = self._read(entry.value)
             except RemoteProtocolError as error:
-                logger.debug("ignored a record of the updates topic: %s", error)
+                self._on_unused(entry.value, error)
                 continue
 
-            # A trainer's notice that it leaves or returns waits, so that it does not overtake the trainer's update.
-            if isinstance(record, Presence) and record.trainer in self._storing:
-                self._storing[record.trainer].append(record)
-            elif isinstance(record, Request):
-                self._relay(record)
-            elif isinstance(record, UpdateHeader | UpdateChunk):
-                payload = self._take_part(record, entry)
-                if payload is not None:
-                    complete_payloads.append(payload)
+            part = record if isinstance(record, UpdateHeader | UpdateChunk) else None
+            if part is None or not self._take_part(part, entry, complete_payloads):
+                self._on_unused(entry.value, None)
+            if isinstance(record, Request):
+                self._take_request(record)
 
         if complete_payloads:
             self._store(complete_payloads)
+
+    def _read(self, data: bytes) -> Record | None:
+        """Authenticate a record, and then decode it. Return None for a chunk of an update that is not being received.
+
+        Raises:
+            RemoteProtocolError: The record is not authentic or not well encoded.
+        """
+        kind = identify(data, "updates")
+        self._authenticate(kind, data)
+        if kind is UpdateChunk and not self._assembler.is_open(get_chunk_update(data)):
+            return None
+        return decode_record(data)
+
+    def _take_request(self, request: Request) -> None:
+        """Relay a request. A trainer's newest Presence waits while its update is stored, so as not to overtake it."""
+        if not isinstance(request, Presence) or request.trainer not in self._storing:
+            self._relay(request)
+            return
+
+        waiting = self._storing[request.trainer]
+        if waiting is None or (request.height, request.number) > (waiting.height, waiting.number):
+            self._storing[request.trainer] = request
 
     def forget_unwanted(self) -> None:
         """Drop all updates that ``wants`` no longer accepts."""
@@ -272,23 +308,22 @@ class Receiver:
             variants.add(compute_update_id(header))
         return compute_update_id(header) not in variants
 
-    def _take_part(self, record: UpdateHeader | UpdateChunk, entry: Entry) -> Payload | None:
-        """Add a header or a chunk. Return the payload that it completes, or None."""
-        if isinstance(record, UpdateHeader) and (not self._wants(record) or self._is_one_too_many(record)):
-            return None
-        payload = self._assembler.take(record)
-
+    def _take_part(self, record: UpdateHeader | UpdateChunk, entry: Entry, complete_payloads: list[Payload]) -> bool:
+        """Add a header or a chunk, and append the payload that it completes. Return whether the record was of use."""
         if isinstance(record, UpdateHeader):
-            update = compute_update_id(record)
-            is_accepted = self._assembler.is_open(update) or payload is not None
-            if is_accepted and update not in self._begun:
-                self._begun[update] = _Begun(record, entry.partition, entry.offset)
-                self._on_begun(update, entry)
+            if self._is_held(record.update_id) or not self._wants(record) or self._is_one_too_many(record):
+                return False
+            if record.update_id not in self._begun:
+                self._begun[record.update_id] = _Begun(record, entry.partition, entry.offset)
+                self._on_begun(record.update_id, entry)
 
+        num_taken = self._assembler.num_taken
+        payload = self._assembler.take(record)
         if payload is not None:
             self._stored.add(compute_update_id(payload.header))
-            self._storing.setdefault(payload.header.trainer, [])
-        return payload
+            self._storing.setdefault(payload.header.trainer, None)
+            complete_payloads.append(payload)
+        return self._assembler.num_taken > num_taken
 
     def _store(self, payloads: list[Payload]) -> None:
         """Store payloads on a worker, and deliver them. If the disk fails, try again while they are wanted."""
@@ -305,7 +340,8 @@ class Receiver:
 
             # Pass on the Presence records that have waited for these payloads.
             for payload in payloads:
-                for presence in self._storing.pop(payload.header.trainer, ()):
+                presence = self._storing.pop(payload.header.trainer, None)
+                if presence is not None:
                     self._relay(presence)
 
         self._scheduler.submit("store", lambda: list(map(self._put, payloads)), duration_ms=0, done=finish)

@@ -16,7 +16,7 @@ from flobc.errors import FlobcError, TransientError
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.topics import Entry, Topic
 from flobc.protocol.consensus.state import ChainState
-from flobc.protocol.messages import UpdateHeader, read_record, verify_message
+from flobc.protocol.messages import UpdateHeader, read_signed
 from flobc.protocol.roles.log_divergence import Reading, advance_reading
 
 POLL_S = 0.5
@@ -328,8 +328,8 @@ def find_last_headers(
             if entry.offset + 1 >= ends.get(entry.partition, 0):
                 unread_partitions.discard(entry.partition)
 
-            header = read_record(entry.value)
-            if not isinstance(header, UpdateHeader) or header.chain != chain or header.trainer not in trainers:
+            header = read_signed(entry.value, UpdateHeader, chain, trainers)
+            if header is None:
                 continue
 
             highest_header = headers.get(header.trainer)
@@ -337,7 +337,7 @@ def find_last_headers(
                 highest_header.base_height,
                 highest_header.k,
             )
-            if is_higher and verify_message(header):
+            if is_higher:
                 headers[header.trainer] = header
     return headers
 

@@ -141,6 +141,7 @@ class ValidatorNode:
 
         self._round_opened_ms = self._clock.now_ms
         self._closing = _ClosingPhase(height=0, step=0, from_ms=0)
+        self._restart_heights: dict[bytes, int] = {}  # so that a member's restarts are logged only once in a round
         self._num_pending = 0
         self._full_list_ms = 0  # when another full list of updates entered the log
 
@@ -171,7 +172,9 @@ class ValidatorNode:
         if isinstance(record, MaskingKey):
             masking = on_announced(self._role.masking, self._state, record)
             had_key = record.member in self._state.core.masking_keys
-            if masking is not self._role.masking and had_key and is_new_key(self._state, record):
+            is_restart = masking is not self._role.masking and had_key and is_new_key(self._state, record)
+            if is_restart and self._restart_heights.get(record.member) != self._state.height:
+                self._restart_heights[record.member] = self._state.height
                 name = self._state.get_name(record.member)
                 logger.info("%s has started again, with a new masking key.", name)
             self._set_masking(masking)

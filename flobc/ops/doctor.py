@@ -70,12 +70,12 @@ from flobc.protocol.consensus.node_names import get_names
 from flobc.protocol.consensus.reconfiguration import list_unconfirmed
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import Genesis
-from flobc.protocol.messages import Seal, read_record, verify_message
+from flobc.protocol.messages import Seal, read_signed
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_divergence import SplitSeals, judge_seals
 from flobc.protocol.sync_schemes import count_needed
 from flobc.protocol.versions import PROTOCOL_VERSION
-from flobc.runtime import connection_monitor, log_mismatch
+from flobc.runtime import connection_monitor, flood_monitor, log_mismatch
 from flobc.runtime.connection_monitor import describe_expiry, describe_throttling, is_expiring, read_expiries
 from flobc.runtime.disk_usage import SOON_DAYS, UsageRecord, find_records, measure_disk, measure_redis, show_record
 from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, COMMON_EXAMPLES_WARNING_FILE, read_health_issues
@@ -92,7 +92,12 @@ NEWEST_RECORDS = 500
 """How many records of the log are searched for the last seal."""
 SKEW_S = 2.0
 """Smallest clock difference that is reported. TLS certificates and timestamps in logs depend on clocks."""
-WARNING_FILES = (connection_monitor.FILE_NAME, log_mismatch.FILE_NAME, COMMON_EXAMPLES_WARNING_FILE)
+WARNING_FILES = (
+    connection_monitor.FILE_NAME,
+    flood_monitor.FILE_NAME,
+    log_mismatch.FILE_NAME,
+    COMMON_EXAMPLES_WARNING_FILE,
+)
 """The files in a service's data directory whose lines are warnings."""
 LAG = 3
 """How many blocks a ledger may lag behind another while the chain grows."""
@@ -436,14 +441,22 @@ def check_progress(
     return CheckResult("problem", "progress", f"{age}, so the chain stands still; {advice}")
 
 
+def _read_seals(client: LightClient, records: Sequence[tuple[float, bytes]]) -> Iterator[tuple[float, Seal]]:
+    """Yield the seals among these records that a validator of their height has signed, each with its time."""
+    first_heights = [1, *(item.header.height + 1 for item in client.reconfigurations)]
+    all_validators = {key for height in first_heights for key in client.get_configuration(height).validators}
+
+    for time_s, value in records:
+        seal = read_signed(value, Seal, client.head.chain, all_validators)
+        if seal is not None and seal.validator in client.get_configuration(seal.height).validators:
+            yield time_s, seal
+
+
 def _find_split_seals(client: LightClient, records: Sequence[tuple[float, bytes]], above: int) -> SplitSeals | None:
     """Return the seals among these records that end the chain for good, if there are any ``above`` a height."""
     seals_by_height: dict[int, dict[bytes, bytes]] = {}
-    for _, value in records:
-        seal = read_record(value)
-        if not isinstance(seal, Seal) or seal.chain != client.head.chain or seal.height <= above:
-            continue
-        if seal.validator in client.get_configuration(seal.height).validators and verify_message(seal):
+    for _, seal in _read_seals(client, records):
+        if seal.height > above:
             seals_by_height.setdefault(seal.height, {}).setdefault(seal.validator, seal.header)
 
     splits = (judge_seals(client.get_configuration(height), height, seals) for height, seals in seals_by_height.items())
@@ -457,17 +470,11 @@ def _list_certified(client: LightClient, records: Sequence[tuple[float, bytes]])
     """
     signers: dict[tuple[int, bytes], set[bytes]] = {}
     certified_at_s: dict[int, float] = {}
-    for time_s, value in records:
-        seal = read_record(value)
-        if not isinstance(seal, Seal) or seal.chain != client.head.chain:
-            continue
-        configuration = client.get_configuration(seal.height)
-        if seal.validator in configuration.validators:
-            header_signers = signers.setdefault((seal.height, seal.header), set())
-            if verify_message(seal):
-                header_signers.add(seal.validator)
-            if len(header_signers) >= configuration.quorum:
-                certified_at_s.setdefault(seal.height, time_s)
+    for time_s, seal in _read_seals(client, records):
+        header_signers = signers.setdefault((seal.height, seal.header), set())
+        header_signers.add(seal.validator)
+        if len(header_signers) >= client.get_configuration(seal.height).quorum:
+            certified_at_s.setdefault(seal.height, time_s)
     return certified_at_s
 
 

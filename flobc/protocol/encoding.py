@@ -300,9 +300,28 @@ def _sequence(item: _Form) -> _Form:
 
     form = _Form(write, read, 4)
     packed = item.packed
-    if packed is not None and packed.length is None and packed.members is None:  # the items are integers
+    if packed is not None and packed.members is not None:
+        return _pack_members(form, packed.members)
+    if packed is not None and packed.length is None:  # the items are integers
         return _pack_integers(form, packed.code)
     return form
+
+
+def _pack_members(plain_form: _Form, members: Mapping[int, Any]) -> _Form:
+    """Return a form that reads a whole sequence of an enumeration's members at once.
+
+    Each member takes one byte, so a call for each would make this the most expensive input to decode.
+    """
+
+    def read(reader: _Reader) -> tuple[Any, ...]:
+        codes = _read_bytes(reader)
+        if members.keys() >= set(codes):
+            return tuple(map(members.__getitem__, codes))
+
+        unknown_code = min(set(codes) - members.keys())
+        raise RemoteProtocolError("WIRE-4", expected="a known code", actual=str(unknown_code))
+
+    return _Form(plain_form.write, read, 4)
 
 
 def _pack_integers(plain_form: _Form, code: str) -> _Form:

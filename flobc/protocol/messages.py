@@ -10,6 +10,7 @@ import dataclasses
 import enum
 import functools
 import hashlib
+from collections.abc import Container
 from typing import Any, ClassVar, TypeVar
 
 from flobc.errors import RemoteProtocolError
@@ -33,6 +34,11 @@ from flobc.protocol.identity import Identity, verify_signature
 from flobc.protocol.parameter_fields import CodecName
 
 NO_SIGNATURE = bytes(64)
+
+# Where the fields are that every signed record has (WIRE-17).
+_CHAIN = slice(1, 33)
+_SENDER = slice(33, 65)
+SHORTEST_SIGNED_BYTES = _SENDER.stop + len(NO_SIGNATURE)
 
 
 class Fault(enum.IntEnum):
@@ -348,7 +354,7 @@ class RoundResult:
 class Ready(Signed):
     """The validator aggregated the closed round, and computed this result and this header (ROUND-13).
 
-    A ready is not binding: the validator may send another ready, and only its latest ready counts.
+    A ready is not binding: the validator may send a few more with other results, and all of them count.
     """
 
     SENDER = "validator"
@@ -682,13 +688,59 @@ def encode_record(message: Record) -> bytes:
     return encode(message, prefix=bytes([get_record_type(type(message))]))
 
 
+def find_kind(data: bytes) -> type[Record] | None:
+    """Return the message class that a record's first byte names, or None if there is none."""
+    return _TYPES.get(data[0]) if data else None
+
+
+def get_chain(data: bytes) -> bytes:
+    """Return the chain that a signed record names, without decoding it."""
+    return data[_CHAIN]
+
+
+def get_sender(data: bytes) -> bytes:
+    """Return the key that a signed record names as its sender, without decoding it."""
+    return data[_SENDER]
+
+
+def get_chunk_update(data: bytes) -> bytes:
+    """Return the id of the update that a chunk's record names, without decoding it."""
+    return data[1:33]
+
+
+def split_evidence(data: bytes) -> tuple[bytes, bytes]:
+    """Return the two records in a record of evidence, without decoding it. Each follows its length, a ``U32``."""
+    first_end = 5 + int.from_bytes(data[1:5], "big")
+    return data[5:first_end], data[first_end + 4 :]
+
+
+def verify_signed_record(data: bytes) -> bool:
+    """Return whether a record of a signed kind ends with a valid signature of the sender that it names (WIRE-17)."""
+    signature_start = len(data) - len(NO_SIGNATURE)
+    signed_bytes = tagged(_TYPES[data[0]].__name__, data[1:signature_start])
+    return verify_signature(get_sender(data), signed_bytes, data[signature_start:])
+
+
+def read_signed(data: bytes, kind: type[M], chain: bytes, senders: Container[bytes]) -> M | None:
+    """Return the message in a record if it has this kind and chain, and one of these keys has signed it.
+
+    For all other records, return None without decoding them (WIRE-17).
+    """
+    is_wanted = find_kind(data) is kind and get_chain(data) == chain and get_sender(data) in senders
+    if not is_wanted or not verify_signed_record(data):
+        return None
+
+    message = read_record(data)
+    return message if isinstance(message, kind) else None
+
+
 def decode_record(data: bytes) -> Record:
     """Decode a topic's record.
 
     Raises:
         RemoteProtocolError: The type is unknown, or the encoding is not canonical.
     """
-    cls = _TYPES.get(data[0]) if data else None
+    cls = find_kind(data)
     if cls is None:
         raise RemoteProtocolError("WIRE-10", expected="a known record type", actual=data[:1].hex() or "no bytes")
     message: Record = decode(cls, data, start=1)

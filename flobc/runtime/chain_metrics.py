@@ -504,8 +504,8 @@ class ChainMetrics:
                 self._meter.add("flobc_updates_late_total", len(dropped_updates), reason="lacked_votes")
         elif was_unlocked and closed_round.locked is not None:
             self._end_stage("aggregate")
-            for key, ready in closed_round.readys.items():
-                self._count_mismatch(key, ready.result, closed_round.locked.result)
+            for key, proposals in closed_round.readys.items():
+                self._count_mismatch(key, proposals[0].result, closed_round.locked.result)
             self._heard_by_round[-1].update(closed_round.readys)
 
     def on_refused(self, step: Step) -> None:

@@ -119,6 +119,11 @@ CHAIN = (
     ),
     Metric("flobc_evidence_total", "Evidence in blocks, by the role of the convicted node.", ("role",)),
     Metric("flobc_records_refused_total", "Rejected records of the log, by the rule that they broke.", ("rule",)),
+    Metric(
+        "flobc_flood",
+        "1 while a topic is flooded. The sender is the member that most of the records name; it may be innocent.",
+        ("topic", "cause", "sender"),
+    ),
 )
 LEARNING = (
     Metric(

@@ -8,7 +8,14 @@ from flobc.errors import TransientError
 from flobc.node.payload_transfer import Assembler
 from flobc.ports.stores import Payload
 from flobc.ports.topics import Entry, ReadableTopic
-from flobc.protocol.messages import UpdateChunk, UpdateHeader, compute_update_id, read_record
+from flobc.protocol.messages import (
+    UpdateChunk,
+    UpdateHeader,
+    compute_update_id,
+    find_kind,
+    get_chunk_update,
+    read_record,
+)
 
 READ_S = 5.0
 RETRY_S = 1.0
@@ -80,7 +87,7 @@ class TopicPayloads:
     def _find_headers(self, topic: ReadableTopic) -> None:
         topic.seek({})
         for entry in self._read_until_ends(topic, topic.starts()):
-            record = read_record(entry.value)
+            record = read_record(entry.value) if find_kind(entry.value) is UpdateHeader else None
             if isinstance(record, UpdateHeader):
                 self._places.setdefault(compute_update_id(record), {}).setdefault(entry.partition, entry.offset)
 
@@ -116,7 +123,9 @@ def _assemble(update: bytes, entries: Iterable[Entry]) -> Payload | None:
     """Return an update's payload from its header and chunks among these records, or None if it is incomplete."""
     assembler = Assembler(lambda header: compute_update_id(header) == update)
     for entry in entries:
-        record = read_record(entry.value)
+        kind = find_kind(entry.value)
+        is_part = kind is UpdateHeader or (kind is UpdateChunk and get_chunk_update(entry.value) == update)
+        record = read_record(entry.value) if is_part else None
         if isinstance(record, UpdateHeader | UpdateChunk):
             payload = assembler.take(record)
             if payload is not None:

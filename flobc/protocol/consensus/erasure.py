@@ -23,15 +23,11 @@ def apply_forget(state: ChainState, record: Forget) -> ChainState:
     """Add a member's request to forget updates (PRIV-9).
 
     Raises:
-        RemoteProtocolError: Updates are not encrypted, the sender is not a member, or the request concerns updates of
-            later blocks or no more updates than the sender's last one.
+        RemoteProtocolError: Updates are not encrypted, or the request concerns updates of later blocks or no more
+            updates than the sender's last one.
     """
     core = state.core
     require_encryption(state, "PRIV-9")
-    if not _is_trainer(core, record.member) and record.member not in state.validators:
-        raise RemoteProtocolError(
-            "PRIV-9", expected="a trainer or validator of this chain", actual=record.member.hex()[:12]
-        )
 
     previous_request = core.forgets.get(record.member)
     min_height = 1 if previous_request is None else previous_request.before + 1

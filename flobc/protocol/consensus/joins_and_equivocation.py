@@ -78,47 +78,24 @@ def count_free_places(state: ChainState) -> int:
     return max(0, min(in_block, _get_trainer_limit(state) - len(state.core.trainers)))
 
 
-def _validate_newcomer(state: ChainState, join: Join) -> None:
-    """Check that a join has an unused key and a valid name, and that the chain has room for it."""
-    core = state.core
-    admission = state.params.admission
-
-    validate_public_key(join.trainer)
-    if join.trainer in core.trainers or join.trainer in state.validators or join.trainer in state.incoming:
-        raise RemoteProtocolError("CHAIN-9", expected="a key that is not a member yet", actual=join.trainer.hex()[:12])
-    if join.trainer in core.removed:
-        raise RemoteProtocolError(
-            "CHAIN-9", expected="a trainer that no plan has removed", actual=join.trainer.hex()[:12]
-        )
-    if not is_valid_name(join.name):
-        raise RemoteProtocolError("CHAIN-50", expected="a valid name", actual="another")
-
-    if not count_free_places(state):
-        trainer_limit = _get_trainer_limit(state)
-        raise RemoteProtocolError(
-            "CHAIN-9",
-            expected=f"below {trainer_limit} trainers and {admission.max_joins_per_block} joins in this block",
-            actual=f"{len(core.trainers)} trainers and {core.joins} joins",
-        )
-    if admission.mode == "allowlist":
-        raise RemoteProtocolError("CHAIN-9", expected="a trainer of the genesis", actual=join.trainer.hex()[:12])
-
-
 def apply_join(state: ChainState, join: Join) -> ChainState:
     """Admit a trainer (CHAIN-9). Under ``penalty``, the trust of all other trainers stays the same (TRUST).
 
+    ``authenticate`` has checked that the key is new, and that the chain has a place for it.
+
     Raises:
-        RemoteProtocolError: The key, the name or the invitation is invalid, or the chain's admission mode or its
-            limits do not allow the join.
+        RemoteProtocolError: The key, the name or the invitation is invalid.
     """
     core = state.core
-    _validate_newcomer(state, join)
+    if not is_valid_name(join.name):
+        raise RemoteProtocolError("CHAIN-50", expected="a valid name", actual="another")
 
     is_invited = state.params.admission.mode == "invite"
     invitations = core.invitations
     if is_invited:
         invite_key = _validate_invitation(state, join).invite_key
         invitations = {**invitations, invite_key: invitations.get(invite_key, 0) + 1}
+    validate_public_key(join.trainer)  # last, because it costs as much as a signature
 
     names = get_names(state.genesis, core)
     # A key that already has a name keeps it.

@@ -159,17 +159,23 @@ def apply_approve(state: ChainState, approve: Approve) -> ChainState:
             "CHAIN-15", expected="an incoming validator's approval of the scheduled plan", actual="another"
         )
 
-    if approve.plan is not None and not is_scheduled:
-        try:
-            validate_plan(state, approve.plan)
-        except UsageError as error:
-            raise RemoteProtocolError(
-                "CHAIN-13", expected="a plan that can be carried out", actual=str(error)
-            ) from error
-
     approvals = {**core.approvals, approve.validator: ApprovalEntry(approve.number, digest)}
     state = replace(state, core=replace(core, approvals=approvals))
+    if approve.plan is not None and not is_scheduled:
+        _validate_approved_plan(state, approve.plan)
     return _confirm_if_ready(_schedule(state, approve.plan))
+
+
+def _validate_approved_plan(state: ChainState, plan: Plan) -> None:
+    """Check that a plan applies to the chain now, and if a quorum approves it, that it is valid (CHAIN-14).
+
+    Each key of a plan costs as much to check as a signature. So one validator alone must not cause the whole check.
+    """
+    validate = validate_plan if count_approvals(state, plan) >= state.quorum else _validate_applies
+    try:
+        validate(state, plan)
+    except UsageError as error:
+        raise RemoteProtocolError("CHAIN-13", expected="a plan that can be carried out", actual=str(error)) from error
 
 
 def count_approvals(state: ChainState, plan: Plan) -> int:

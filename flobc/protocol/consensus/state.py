@@ -20,8 +20,10 @@ from __future__ import annotations
 import dataclasses
 import functools
 import hashlib
+import itertools
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
+from typing import Any
 
 from flobc.errors import RemoteProtocolError, VerificationError
 from flobc.protocol.blocks import (
@@ -360,7 +362,7 @@ class ClosedRound:
         template: The next header without the parts that are unknown until validators have aggregated: the fields of a
             ``RoundResult``, and the root of the decisions, which contain the shares.
         body: The next body, without shares and treatments.
-        readys: The block that each validator has computed.
+        readys: The blocks that each validator has computed, oldest first. An honest one seldom has more than one.
         locked: The first block on which a quorum agreed.
         seals: Each validator's seal on the locked header.
     """
@@ -368,7 +370,7 @@ class ClosedRound:
     params: ChainParams
     template: Header
     body: Body
-    readys: dict[bytes, Proposal] = dataclasses.field(default_factory=dict)
+    readys: dict[bytes, tuple[Proposal, ...]] = dataclasses.field(default_factory=dict)
     locked: Proposal | None = None
     seals: dict[bytes, Seal] = dataclasses.field(default_factory=dict)
 
@@ -376,6 +378,10 @@ class ClosedRound:
     def height(self) -> int:
         """The height of the block that this round makes."""
         return self.template.height
+
+    def is_ready(self, validator: bytes, result: RoundResult) -> bool:
+        """Return whether the log has a validator's ready with this result."""
+        return any(proposal.result == result for proposal in self.readys.get(validator, ()))
 
     def build_proposal(self, result: RoundResult) -> Proposal:
         """Return the complete header and body for a validator's result of aggregating this round.
@@ -386,7 +392,7 @@ class ClosedRound:
         Raises:
             RemoteProtocolError: The result does not have one share and one treatment for each aggregated update.
         """
-        for proposal in self.readys.values():
+        for proposal in itertools.chain.from_iterable(self.readys.values()):
             if proposal.result == result:
                 return proposal  # this saves hashing all decisions again
 
@@ -478,6 +484,8 @@ class ChainState:
         scoring: The round that validators are assessing. At most one of ``scoring`` and ``closed`` is set.
         recovery: What validators have written so far to restore a lost log.
         unseen_trainers: How many trainers a trainer service's part of ``core`` lacks.
+        used_allowances: How many valid records of each limited kind and sender the log has since the last round
+            closed (ROUND-27). No header commits to it, because it is empty whenever a round closes.
     """
 
     genesis: Genesis
@@ -490,6 +498,7 @@ class ChainState:
     scoring: ScoringRound | None = None
     recovery: Recovery = dataclasses.field(default_factory=Recovery)
     unseen_trainers: int = 0
+    used_allowances: Mapping[tuple[type[Any], bytes], int] = dataclasses.field(default_factory=dict)
 
     @property
     def params(self) -> ChainParams:

@@ -32,15 +32,16 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from flobc.errors import RemoteProtocolError
+from flobc.errors import AuthenticationError, RemoteProtocolError
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.certificates import add_if_reconfiguration
 from flobc.protocol.consensus.access_grants import apply_grant
+from flobc.protocol.consensus.authentication import authenticate, identify, use_allowance
 from flobc.protocol.consensus.cohorts import apply_masking_key
 from flobc.protocol.consensus.erasure import apply_forget, apply_forgotten
 from flobc.protocol.consensus.joins_and_equivocation import apply_evidence, apply_join
 from flobc.protocol.consensus.key_rotation import apply_reading_key
-from flobc.protocol.consensus.log_recovery import apply_reconfiguration_proof, apply_recovery_piece, may_send_pieces
+from flobc.protocol.consensus.log_recovery import apply_reconfiguration_proof, apply_recovery_piece
 from flobc.protocol.consensus.presence import GRACE_STEP, apply_grace_timeout, apply_presence
 from flobc.protocol.consensus.reconfiguration import apply_approve
 from flobc.protocol.consensus.round_decisions import close_if_due
@@ -57,7 +58,6 @@ from flobc.protocol.messages import (
     Forgotten,
     Grant,
     Join,
-    LogRecord,
     MaskingKey,
     Presence,
     ReadingKey,
@@ -69,12 +69,10 @@ from flobc.protocol.messages import (
     SeedShares,
     Signed,
     Timeout,
-    UpdateChunk,
-    UpdateHeader,
     VoteBatch,
     decode_record,
     get_record_type,
-    verify_message,
+    get_sender,
 )
 from flobc.protocol.sync_schemes import advance_step
 
@@ -103,19 +101,21 @@ def apply_ready(state: ChainState, ready: Ready) -> ChainState:
             this result, a header is already locked, or the validator has already sent the same result.
     """
     closed_round = _get_closed(state, ready.height)
-    proposal = closed_round.build_proposal(ready.result)
+    if closed_round.is_ready(ready.validator, ready.result):
+        raise RemoteProtocolError("ROUND-13", expected="a new result", actual="the same ready again")
+    if closed_round.locked is not None:
+        raise RemoteProtocolError("ROUND-14", expected="a header not yet locked", actual="a locked one")
 
+    # This comes last, because it hashes all decisions.
+    proposal = closed_round.build_proposal(ready.result)
     if compute_header_digest(proposal.header) != ready.header:
         raise RemoteProtocolError(
             "ROUND-13", expected="the header that the log and this result determine", actual=ready.header.hex()[:12]
         )
-    if closed_round.locked is not None:
-        raise RemoteProtocolError("ROUND-14", expected="a header not yet locked", actual="a locked one")
-    if closed_round.readys.get(ready.validator) == proposal:
-        raise RemoteProtocolError("ROUND-13", expected="a new result", actual="the same ready again")
 
-    readys = {**closed_round.readys, ready.validator: proposal}
-    num_agreeing = sum(other.header == proposal.header for other in readys.values())
+    # A validator's earlier readys stay. If this one replaced them, a copy of an old one could undo a correction.
+    readys = {**closed_round.readys, ready.validator: (*closed_round.readys.get(ready.validator, ()), proposal)}
+    num_agreeing = sum(other.header == proposal.header for others in readys.values() for other in others)
     locked = proposal if num_agreeing >= state.quorum else None
     return replace(state, closed=replace(closed_round, readys=readys, locked=locked))
 
@@ -168,8 +168,13 @@ def apply_record(state: ChainState, data: bytes) -> ChainState:
     Raises:
         RemoteProtocolError: The record is invalid or changes nothing (CHAIN-11). The error names the broken rule.
     """
-    record = _decode_log_record(data)
-    _validate_sender(state, record)
+    if len(data) > MAX_RECORD_BYTES:
+        raise AuthenticationError("WIRE-11", expected=f"at most {MAX_RECORD_BYTES} bytes", actual=f"{len(data)} bytes")
+    kind = identify(data, "log")
+    authenticate(state, kind, data)
+    used_allowances = use_allowance(state, kind, get_sender(data))
+
+    record = decode_record(data)
     if isinstance(record, RecoveryPiece | ReconfigurationProof):
         # These are no part of any round, and a recovered round has its own position and log digest.
         return TRANSITIONS[type(record)].apply(state, record)
@@ -190,19 +195,9 @@ def apply_record(state: ChainState, data: bytes) -> ChainState:
     if isinstance(record, Signed) and record.sender in core.absent:
         core = replace(core, absent=tuple(key for key in core.absent if key != record.sender))
 
-    return close_if_due(replace(next_state, core=core))
-
-
-def _decode_log_record(data: bytes) -> LogRecord:
-    if len(data) > MAX_RECORD_BYTES:
-        raise RemoteProtocolError("WIRE-11", expected=f"at most {MAX_RECORD_BYTES} bytes", actual=f"{len(data)} bytes")
-
-    record = decode_record(data)
-    if isinstance(record, UpdateHeader | UpdateChunk):
-        raise RemoteProtocolError(
-            "WIRE-12", expected="a record of the log", actual=f"{type(record).__name__} of the updates topic"
-        )
-    return record
+    next_state = close_if_due(replace(next_state, core=core, used_allowances=used_allowances))
+    has_closed_round = next_state.core.height > state.core.height
+    return replace(next_state, used_allowances={}) if has_closed_round else next_state
 
 
 @dataclass(frozen=True)
@@ -257,32 +252,6 @@ def fold_log(state: ChainState, records: Iterable[bytes]) -> Iterator[Step]:
         step = take_record(state, record)
         state = step.after
         yield step
-
-
-def _validate_sender(state: ChainState, record: LogRecord) -> None:
-    """Check chain, membership and signature of a signed record (WIRE-9, ROUND-1)."""
-    if not isinstance(record, Signed):
-        return
-    if record.chain != state.chain:
-        raise RemoteProtocolError("WIRE-9", expected=f"chain {state.chain.hex()[:12]}", actual=record.chain.hex()[:12])
-    if not _may_send(state, record):
-        raise RemoteProtocolError("ROUND-1", expected="a validator in force", actual=record.sender.hex()[:12])
-    if not verify_message(record):
-        raise RemoteProtocolError(
-            "WIRE-9", expected=f"a signature of {record.sender.hex()[:12]}", actual="an invalid one"
-        )
-
-
-def _may_send(state: ChainState, record: Signed) -> bool:
-    """Return whether the sender of a record may write this kind of record to the log (ROUND-1, CHAIN-15)."""
-    if record.sender in state.validators:
-        return True
-    if isinstance(record, Approve | ReadingKey):
-        return record.sender in state.incoming
-    if isinstance(record, RecoveryPiece):
-        return may_send_pieces(state, record.sender)
-    # The transitions of these records check the sender themselves.
-    return isinstance(record, Join | Presence | MaskingKey | Forget)
 
 
 def apply_timeout(state: ChainState, timeout: Timeout) -> ChainState:

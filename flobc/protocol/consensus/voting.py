@@ -16,7 +16,7 @@ from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import CountedVote
-from flobc.protocol.consensus.ballots import MAX_LIST_LENGTH, compute_list_digest, unpack_votes
+from flobc.protocol.consensus.ballots import MAX_BALLOTS, MAX_LIST_LENGTH, compute_list_digest, unpack_votes
 from flobc.protocol.consensus.state import (
     MAX_UPDATES,
     ChainState,
@@ -75,6 +75,10 @@ def is_well_formed(state: ChainState, header: UpdateHeader) -> bool:
 
     Only a reconfiguration can change the result.
     """
+    return _has_valid_form(state, header) and verify_header(header)
+
+
+def _has_valid_form(state: ChainState, header: UpdateHeader) -> bool:
     params = state.params
     return (
         header.chain == state.chain
@@ -83,7 +87,6 @@ def is_well_formed(state: ChainState, header: UpdateHeader) -> bool:
         and header.size_bytes <= count_payload_bytes(state.genesis)
         and header.num_examples >= 1
         and _has_masked_form(state, header)
-        and verify_header(header)
     )
 
 
@@ -125,8 +128,10 @@ def _add_headers(state: ChainState, headers: tuple[UpdateHeader, ...], votes: di
         update_id = compute_update_id(header)
         identity = build_identity_key(header)
         is_open = identity not in known_headers and is_base_open(state, header.trainer, header.base_height)
-        if not is_open or update_id not in votes or not is_well_formed(state, header):
+        if not is_open or update_id not in votes or not _has_valid_form(state, header):
             continue  # skip only this header: it came too late, and its sender may be honest (ROUND-4)
+        if not verify_header(header):  # no honest validator lists it, so the other headers are not worth a check
+            raise RemoteProtocolError("ROUND-28", expected="headers that their trainers signed", actual="a forged one")
 
         pending[update_id] = PendingUpdate(header, core.position, place, votes={}, update_list=update_list)
         known_headers[identity] = KnownHeader(
@@ -199,7 +204,8 @@ def apply_vote_batch(state: ChainState, batch: VoteBatch) -> ChainState:
     """Add the headers, votes and report of a batch. Items that do not apply are skipped (ROUND-4).
 
     Raises:
-        RemoteProtocolError: The batch is too large, its sender is muted, or nothing in it applies.
+        RemoteProtocolError: The batch is too large, its sender is muted, it lists a forged header, or nothing in it
+            applies.
     """
     if batch.validator in state.core.muted:
         raise RemoteProtocolError(
@@ -209,6 +215,9 @@ def apply_vote_batch(state: ChainState, batch: VoteBatch) -> ChainState:
         raise RemoteProtocolError(
             "ROUND-5", expected=f"at most {MAX_LIST_LENGTH} headers", actual=str(len(batch.headers))
         )
+    if len(batch.ballots) > MAX_BALLOTS + 1 or any(len(item.verdicts) > MAX_LIST_LENGTH for item in batch.ballots):
+        expected = f"at most {MAX_BALLOTS + 1} ballots, each with at most {MAX_LIST_LENGTH} verdicts"
+        raise RemoteProtocolError("ROUND-28", expected, actual="more")
 
     votes = _read_votes(state, batch)
     with_headers = _add_headers(state, batch.headers, votes)

@@ -163,7 +163,7 @@ class LockKeeper:
     def __init__(self, state: ChainState) -> None:
         self.progress = (0, True)
         self._closed_state = state
-        self._readys: dict[bytes, Ready] = {}
+        self._readys: dict[tuple[bytes, bytes], Ready] = {}  # by validator and header
         self._lock: _Lock | None = None
         self._certificate: tuple[Seal, ...] = ()
 
@@ -177,7 +177,7 @@ class LockKeeper:
             self._readys = {}
         elif step.record[0] == get_record_type(Ready):
             ready = decode(Ready, step.record, start=1)  # the first byte is the record's type
-            self._readys[ready.validator] = ready
+            self._readys[ready.validator, ready.header] = ready
             locked = None if step.after.closed is None else step.after.closed.locked
             if locked is not None:
                 self._remember(locked.header, locked.body, certificate=())

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
+from flobc.protocol.consensus.authentication import has_allowance
 from flobc.protocol.consensus.cohorts import is_announceable, is_new_key, is_usable
 from flobc.protocol.consensus.state import ChainState, MaskedList
 from flobc.protocol.consensus.unmasking import is_certified, is_true_item
@@ -108,9 +109,9 @@ def get_masking_duties(role: MaskingRole, state: ChainState, validator: bytes) -
 def _find_due_announcement(role: MaskingRole, state: ChainState, validator: bytes) -> MaskingKey | None:
     """Return the next masking key that the log lacks: the validator's own, or else a trainer's."""
     own = find_announcement(state, validator, role.masking_key)
-    if own is not None:
-        return own
-    return next((record for record in role.announced.values() if is_announceable(state, record)), None)
+    records = [] if own is None else [own]
+    records += [record for record in role.announced.values() if is_announceable(state, record)]
+    return next((record for record in records if has_allowance(state, MaskingKey, record.member)), None)
 
 
 def build_seed_shares(duty: OpenBoxes, validator: bytes, masking: Identity, boxes: Sequence[bytes]) -> SeedShares:

@@ -21,6 +21,7 @@ from itertools import islice, zip_longest
 
 from flobc.errors import RemoteProtocolError, UsageError
 from flobc.protocol.blocks import Header, compute_header_digest
+from flobc.protocol.consensus.authentication import has_allowance
 from flobc.protocol.consensus.ballots import MAX_BALLOTS, MAX_LIST_LENGTH, MAX_VOTES, pack_votes
 from flobc.protocol.consensus.joins_and_equivocation import apply_evidence, build_evidence, is_equivocation
 from flobc.protocol.consensus.key_rotation import get_recipients
@@ -54,7 +55,7 @@ from flobc.protocol.messages import (
     Vote,
     VoteBatch,
     encode_record,
-    read_record,
+    read_signed,
     verify_message,
 )
 from flobc.protocol.parameter_fields import divide_up
@@ -165,8 +166,8 @@ def on_record_refused(role: ValidatorRole, state: ChainState, record: bytes) -> 
     The chain counts seals only until there is a quorum, and rejects later ones. So the role itself remembers the last
     rejected seal of each validator.
     """
-    seal = read_record(record)
-    if not isinstance(seal, Seal) or seal.validator not in state.validators or not verify_message(seal):
+    seal = read_signed(record, Seal, state.chain, state.validators)
+    if seal is None:
         return role
 
     earlier_seals = [] if state.closed is None else list(state.closed.seals.values())
@@ -425,7 +426,7 @@ def get_last_duties(role: ValidatorRole, state: ChainState, *, may_vote: bool = 
 
 def _is_presence_due(role: ValidatorRole, state: ChainState, record: Presence) -> bool:
     """Return whether to publish a Presence now. A trainer leaves only after its updates are decided (SYNC-26)."""
-    if not is_applicable(state, record):
+    if not is_applicable(state, record) or not has_allowance(state, Presence, record.trainer):
         return False
     if not record.status.has_left:
         return True
@@ -560,7 +561,7 @@ def _get_sealing_duties(role: ValidatorRole, state: ChainState, closed_round: Cl
         return [Aggregate(closed_round)]
 
     if closed_round.locked is None:
-        if role.key in closed_round.readys and closed_round.readys[role.key].result == result:
+        if closed_round.is_ready(role.key, result) or not has_allowance(state, Ready, role.key):
             return []
         digest = compute_header_digest(closed_round.build_proposal(result).header)
         return [Publish(Ready(state.chain, role.key, closed_round.height, digest, result))]

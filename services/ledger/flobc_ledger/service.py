@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
 from flobc.adapters.grpc import BlobClient
 from flobc.adapters.grpc.ledger_server import LedgerServer
@@ -35,6 +36,7 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import Step
 from flobc.protocol.encoding import encode
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
+from flobc.runtime import flood_monitor
 from flobc.runtime.chain_metrics import (
     SHOWN_DIGITS,
     ChainMetrics,
@@ -128,6 +130,7 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
             loop=loop,
             annotations=chain.annotations,
             notices=notices,
+            floods_path=settings.data / flood_monitor.FILE_NAME,
             on_step_locked=models.prefetch_step,
             on_recorded=server.notify,
             on_caught_up=partial(_report_ready, server, loop),
@@ -207,6 +210,7 @@ class LedgerService:
         loop: The service's event loop.
         annotations: Names and sites for messages.
         notices: Receives the notices about trainers after each block.
+        floods_path: The file that describes floods of the log. By default, none is written.
         on_step_locked: Called with the digest of a live round's step when a quorum has computed it (ROUND-14). So the
             step can travel while the seals do. A single ready is not enough, because its sender could then steer the
             ledger to itself and keep it waiting.
@@ -227,6 +231,7 @@ class LedgerService:
         *,
         annotations: Annotations = NO_ANNOTATIONS,
         notices: CurrentNotices | None = None,
+        floods_path: Path | None = None,
         on_step_locked: Callable[[bytes], None] = lambda _: None,
         on_recorded: Callable[[int], None] = lambda _: None,
         on_caught_up: Callable[[], None] = lambda: None,
@@ -268,6 +273,11 @@ class LedgerService:
             on_recovery=self._on_recovery,
             on_closed=self._on_closed,
         )
+
+        self._floods = flood_monitor.FloodMonitor(
+            loop.metrics, loop.scheduler, lambda: self._follower.state, floods_path
+        )
+        self._follower.subscribe(on_refused=lambda step: self._floods.note("log", step.record, step.broken))
 
         self._reader = TopicReader(
             log, loop.scheduler, self._on_log, loop.fail, lambda: compute_log_pause_s(self._follower.state)
@@ -327,7 +337,7 @@ class LedgerService:
     def _on_log(self, entries: list[Entry]) -> None:
         """Apply new entries of the log. At its end, check the start position and report readiness, once."""
         if self._is_caught_up:
-            self._traces.take(entries)
+            self._traces.take(self._follower.state, entries)
         self._monitor.take(entries)
         if not self._follower.caught_up:
             return
@@ -341,6 +351,7 @@ class LedgerService:
         if not self._is_caught_up:
             self._is_caught_up = True
             self._chain_metrics.start_counting()
+            self._floods.start()
             self._on_caught_up()
 
     def _on_record(self, step: Step) -> None:

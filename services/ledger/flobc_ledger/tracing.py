@@ -7,13 +7,14 @@ from collections.abc import Iterable
 from flobc.ports.telemetry import Span, Tracer
 from flobc.ports.topics import Entry
 from flobc.protocol.blocks import Block
+from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import (
     Ready,
     Seal,
     VoteBatch,
-    read_record,
+    read_signed,
 )
-from flobc.runtime.tracing import READY, SEAL, VOTES, KnownTraces
+from flobc.runtime.tracing import KnownTraces
 
 
 class LedgerTraces:
@@ -25,24 +26,22 @@ class LedgerTraces:
         self.readys = KnownTraces()
         self._seals = KnownTraces()
 
-    def take(self, entries: Iterable[Entry]) -> None:
-        """Remember the traces of records from the log.
+    def take(self, state: ChainState, entries: Iterable[Entry]) -> None:
+        """Remember the traces of the records that the validators of ``state`` have signed.
 
         The records may be invalid, because the chain validates them later.
         """
         for entry in entries:
-            is_traced_type = bool(entry.value) and entry.value[0] in (VOTES, READY, SEAL)
-            if not entry.traces or not is_traced_type:
+            if not entry.traces:
                 continue
 
-            message = read_record(entry.value)
-            if isinstance(message, VoteBatch):
-                for header, trace in zip(message.headers, entry.traces, strict=False):
+            if batch := read_signed(entry.value, VoteBatch, state.chain, state.validators):
+                for header, trace in zip(batch.headers, entry.traces, strict=False):
                     self.updates.note(header.update_id, trace)
-            elif isinstance(message, Ready):
-                self.readys.note(message.height, entry.traces[0])
-            elif isinstance(message, Seal):
-                self._seals.note(message.height, entry.traces[0])
+            elif ready := read_signed(entry.value, Ready, state.chain, state.validators):
+                self.readys.note(ready.height, entry.traces[0])
+            elif seal := read_signed(entry.value, Seal, state.chain, state.validators):
+                self._seals.note(seal.height, entry.traces[0])
 
     def start_record(self, block: Block) -> Span:
         """Start the span of a block that will be recorded."""

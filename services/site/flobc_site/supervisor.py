@@ -46,7 +46,7 @@ from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.launcher import HOST, Launch, become, fork_services, stop_processes
 from flobc.ops.local.redis import start_redis
 from flobc.ports.sites import METRICS_ROLES, PORTS
-from flobc.runtime import connection_monitor
+from flobc.runtime import connection_monitor, flood_monitor
 from flobc.runtime.health_issues import COMMON_EXAMPLES_WARNING_FILE, read_health_issues
 from flobc.runtime.main import EXIT_STOPPED
 from flobc.runtime.service_logs import set_up_logging
@@ -274,11 +274,15 @@ class Supervisor:
         return not self._has_result and time.monotonic() > self._last_block_s + self._stall_timeout_s
 
     def _list_problems(self) -> tuple[str, ...]:
-        """Return sentences about unhealthy nodes, the chain's notices, throttling by Kafka, and a stalled chain."""
+        """Return sentences about unhealthy nodes, the chain's notices, floods, throttling, and a stalled chain."""
         if self._has_result:
             return ()
 
         problems = [line for role in self._roles for line in read_health_issues(self._work / role)] + self._notices
+
+        # The validator and the ledger both read the log, so they report the same flood.
+        floods = (read_health_issues(self._work / role, flood_monitor.FILE_NAME) for role in self._roles)
+        problems += dict.fromkeys(line for lines in floods for line in lines)
 
         # Of the nodes' connection warnings, only throttling is passed on. The site reports expiring certificates.
         warnings = [read_health_issues(self._work / role, connection_monitor.FILE_NAME) for role in self._roles]

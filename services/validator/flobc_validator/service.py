@@ -46,6 +46,7 @@ from flobc.ports.stores import PayloadStore, ReadingStores, SealStore
 from flobc.ports.telemetry import mark
 from flobc.ports.topics import Entry
 from flobc.protocol.blocks import Block, Header
+from flobc.protocol.consensus.authentication import authenticate
 from flobc.protocol.consensus.joins_and_equivocation import count_free_places
 from flobc.protocol.consensus.reconfiguration import list_unconfirmed
 from flobc.protocol.consensus.state import ChainState
@@ -62,6 +63,7 @@ from flobc.protocol.roles.optimizer_access import (
 )
 from flobc.protocol.roles.validator import is_wanted, takes_part
 from flobc.protocol.sync_schemes import get_target
+from flobc.runtime import flood_monitor
 from flobc.runtime.chain_metrics import SHOWN_DIGITS, ChainMetrics, StopHeight, set_initial_chain_metrics
 from flobc.runtime.disk_usage import lock_data_directory
 from flobc.runtime.event_loop import EventLoop, Topics, open_topics
@@ -269,6 +271,7 @@ def _collect_parts(
         rounds=settings.rounds,
         reading=reading,
         best_path=settings.data / "best" if chain.study else None,  # only a study keeps its best model
+        floods_path=settings.data / flood_monitor.FILE_NAME,
     )
 
 
@@ -464,6 +467,7 @@ class ServiceParts:
         rounds: The height at which the validator stops its work; 0 means never.
         reading: The stores for reading keys that change, or None if updates are not encrypted.
         best_path: The file that names the best model, or None if that model is not kept (STUDY-20).
+        floods_path: The file that describes floods of the topics, or None if none is written.
     """
 
     chain: ServiceChain
@@ -480,6 +484,7 @@ class ServiceParts:
     rounds: int = 0
     reading: ReadingStores | None = None
     best_path: Path | None = None
+    floods_path: Path | None = None
 
 
 class ValidatorService:
@@ -522,6 +527,7 @@ class ValidatorService:
         # What is measured, kept and deleted after each block.
         start = parts.start
         self._chain_metrics = ChainMetrics(loop.metrics, start.state, parts.chain.annotations)
+        self._floods = flood_monitor.FloodMonitor(loop.metrics, loop.scheduler, lambda: self.state, parts.floods_path)
         self._stop_height = StopHeight(loop.metrics, parts.chain.limit_rounds(parts.rounds))
         self._traces = ValidatorTraces(loop.tracer)
         self._checkpoints = CheckpointKeeper(parts.topics.log.topic_id)
@@ -571,6 +577,7 @@ class ValidatorService:
             on_recovery=lambda state: self._retention.on_block(state.head.header),
             on_closed=lambda state: mark("closed", state.core.height),
         )
+        self._follower.subscribe(on_refused=lambda step: self._floods.note("log", step.record, step.broken))
 
     def _build_topic_readers(self) -> None:
         """Build the threads that pass the log to the follower and the updates to the receiver, and watch them."""
@@ -584,6 +591,8 @@ class ValidatorService:
             deliver=self._deliver,
             relay=self._relay,
             on_begun=self._traces.on_begun,
+            authenticate=lambda kind, record: authenticate(self.state, kind, record),
+            on_unused=partial(self._floods.note, "updates"),
         )
 
         self._log_reader = TopicReader(
@@ -649,6 +658,7 @@ class ValidatorService:
         if not self._is_caught_up:
             self._is_caught_up = True
             self._chain_metrics.start_counting()
+            self._floods.start()
             self._start_receiving()
             on_caught_up()
             logger.info("caught up at height %d", state.height)

@@ -251,7 +251,7 @@ def test_invalid_evidence():
     good = chain.evidence(first, second)
     with chain.refuses("CHAIN-12"):
         chain.send(Evidence(good.second, good.first))
-    with chain.refuses("WIRE-3"):
+    with chain.refuses("CHAIN-12"):
         chain.send(Evidence(good.first, good.second + b"\0"))
     with chain.refuses("CHAIN-12"):
         chain.send(chain.evidence(chain.update(0), chain.build_vote(0, chain.update(0))))

@@ -72,7 +72,7 @@ def test_invalid_oversize_record():
     record = encode_record(chain.build_vote(0, chain.update(0)))
     with chain.refuses("WIRE-11"):
         chain.send(record + bytes(MAX_RECORD_BYTES))
-    with chain.refuses("WIRE-3"):
+    with chain.refuses("WIRE-9"):
         chain.send(record + bytes(MAX_RECORD_BYTES - len(record)))
 
 

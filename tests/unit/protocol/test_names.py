@@ -56,7 +56,7 @@ def test_invalid_name_in_a_genesis_a_join_or_a_plan(name):
         join(chain, 0, name)
     plan = replace(chain.build_plan(admitted=NEWCOMERS[:1]), names={NEWCOMERS[0].public_key: name})
     with pytest.raises(RemoteProtocolError, match="cannot be a node's name"):
-        chain.approve(0, plan)
+        chain.schedule(plan)
 
 
 def test_a_genesis_gives_a_name_once_in_each_role_and_only_to_members():

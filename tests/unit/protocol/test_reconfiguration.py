@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from flobc.chain.reconfiguration import describe_progress
-from flobc.errors import UsageError, VerificationError
+from flobc.errors import RemoteProtocolError, UsageError, VerificationError
 from flobc.protocol.blocks import Block, CertifiedHeader, Closing, compute_header_digest
 from flobc.protocol.consensus.access_grants import count_approvals
 from flobc.protocol.consensus.erasure import is_forgotten
@@ -148,14 +148,15 @@ def test_invalid_only_validators_approve() -> None:
         ({"round_timeout_ms": 0}, "round.timeout"),
     ],
 )
-def test_invalid_plan_is_never_approved(changes: dict[str, Any], sentence: str) -> None:
+def test_invalid_plan_is_never_scheduled(changes: dict[str, Any], sentence: str) -> None:
     """CHAIN-13"""
     chain = ChangingChain()
     plan = chain.build_plan(**changes)
     with pytest.raises(UsageError, match=sentence):
         validate_plan(chain.state, plan)
-    with chain.refuses("CHAIN-13"):
-        chain.approve(0, plan)
+    with pytest.raises(RemoteProtocolError, match="CHAIN-13"):
+        chain.schedule(plan)
+    assert chain.state.core.scheduled is None
 
 
 def test_a_validator_that_never_starts_does_not_stop_the_chain() -> None:
@@ -450,6 +451,9 @@ def test_invalid_plan_whose_quorum_needs_a_convicted_validator(is_convicted_late
         chain.confirm(plan)
     convict(chain, 0)
     assert chain.state.core.scheduled is None
+    if not is_convicted_later:
+        chain.approve(1, plan)
+        chain.approve(2, plan)
     with chain.refuses("CHAIN-13"):
         chain.approve(3, plan)
 

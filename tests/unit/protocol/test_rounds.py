@@ -83,9 +83,9 @@ def test_invalid_update_headers_enter_nothing(changes):
 def test_invalid_update_header_that_its_trainer_did_not_sign():
     """WIRE-9, ROUND-1: a validator cannot speak for a trainer."""
     chain = Chain()
-    with chain.refuses("ROUND-5"):
+    with chain.refuses("ROUND-28"):
         chain.vote(0, replace(chain.update(0), signature=NO_SIGNATURE))
-    with chain.refuses("ROUND-5"):
+    with chain.refuses("ROUND-28"):
         chain.vote(0, replace(chain.update(0), norm=7))
 
 

@@ -26,9 +26,11 @@ from flobc.protocol.messages import (
     read_record,
     sign,
 )
+from flobc.runtime.flood_monitor import DISHONEST_LIMIT_BYTES
 from flobc_trainer import service as trainer
 from tests.support.dialogue import build_joint_params, identity
 from tests.support.payloads import build_payload
+from tests.support.scraping import add_up, scrape
 from tests.support.selection import slow_except
 from tests.support.services import TASK, ServiceSimulation
 from tests.support.settings import make_settings
@@ -160,6 +162,13 @@ def test_what_strangers_write_changes_nothing(simulation: ServiceSimulation) -> 
     log = simulation.read_log()
     assert log.count(encode_record(unsigned)) == 1, "a request that cannot succeed is not brought into the log"
     assert log.count(encode_record(join)) == 1
+
+    # A flood of either topic is reported, although these few records were not.
+    metrics = [service.loop.metrics for service in (simulation.validators[0][0], simulation.others[0])]
+    assert [add_up(scrape(item), "flobc_flood") for item in metrics] == [0, 0]
+    for topic in (topics.log, topics.updates):
+        topic.append(b"", bytes(DISHONEST_LIMIT_BYTES))
+    wait_until(lambda: [add_up(scrape(item), "flobc_flood") for item in metrics] == [2, 1], "the floods' reports")
 
 
 def test_updates_that_the_broker_dropped_are_sent_again(

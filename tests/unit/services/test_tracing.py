@@ -153,7 +153,7 @@ noise = st.builds(
         st.binary(max_size=200),
         st.binary(max_size=60).map(lambda rest: b"\x01" + rest),
         st.binary(max_size=60).map(lambda rest: b"\x04" + rest),
-        st.sampled_from([build_votes(), build_votes(UPDATE), build_seal()]),
+        st.sampled_from([build_votes(), build_votes(UPDATE), build_seal(), Chain().vote(0, UPDATE)]),
     ),
     st.lists(st.sampled_from(["", TRACE]), min_size=1, max_size=5).map(tuple),
 )
@@ -161,7 +161,7 @@ noise = st.builds(
 
 @given(st.lists(noise, max_size=5))
 def test_a_ledger_takes_any_record_and_any_header(entries: list[Entry]) -> None:
-    LedgerTraces(KeptSpans().tracer).take(entries)
+    LedgerTraces(KeptSpans().tracer).take(CHAIN.state, entries)
 
 
 def test_the_first_trace_of_a_key_counts_and_a_flood_takes_no_room() -> None:
