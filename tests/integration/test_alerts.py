@@ -198,7 +198,7 @@ def lose_the_model_s_worth(stage: Stage) -> Iterator[None]:
         yield
 
 
-@causes("ConsumerBehind")
+@causes("ConsumerBehind", "TopicFlooded")
 def slow_a_validator_down_in_a_flood(stage: Stage) -> Iterator[None]:
     """It runs a tenth of the time, and strangers write more than it can read."""
     system, ending = stage.system, threading.Event()

@@ -211,12 +211,13 @@ def test_byte_rates_are_set_for_every_user(kafka: SecureKafka, tmp_path: Path) -
     for name, text in {"kafka-configs.sh": f'{java} kafka.admin.ConfigCommand "$@"', "kafka-acls.sh": "exit 0"}.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
         (tmp_path / name).chmod(0o755)
-    run_script(tmp_path, kafka.address, admin, CHAIN, {"trainer": ["trainer-0"]}, {"TRAINER_BYTES_PER_S": "123456"})
+    rates = {"TRAINER_BYTES_PER_S": "123456", "UPDATE_BYTES": "2345670"}
+    run_script(tmp_path, kafka.address, admin, CHAIN, {"trainer": ["trainer-0"]}, rates)
 
     asked = [tmp_path / "kafka-configs.sh", "--bootstrap-server", kafka.address, "--command-config", admin]
     output = subprocess.run(
         [*asked, "--describe", "--entity-type", "users", "--entity-name", "trainer-0"],
         check=True, capture_output=True, text=True,
     ).stdout  # fmt: skip
-    assert "producer_byte_rate=123456.0" in output
+    assert "producer_byte_rate=234567.0" in output
     assert "consumer_byte_rate=123456.0" in output

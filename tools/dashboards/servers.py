@@ -43,6 +43,12 @@ READING = Row(
         limit=Limit("ConsumerBehind", 30),
     ),
     Panel(
+        "Floods",
+        "Normally 0. It is 1 while nodes read many records of no use from a topic.",
+        Query(f"max by ({CHAIN}, topic, cause, sender) ({pick('flobc_flood')})", "{{topic}} {{cause}} {{sender}}"),
+        limit=Limit("TopicFlooded", 0),
+    ),
+    Panel(
         "Failed reads",
         "Normally 0, except while Kafka is not available.",
         Query(f"sum by ({CHAIN}, topic, job) ({rate('flobc_kafka_read_errors_total')})", "{{topic}} {{job}}"),

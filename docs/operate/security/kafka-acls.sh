@@ -3,7 +3,7 @@
 #
 #   KAFKA=kafka:9093 ADMIN=admin.properties CHAIN=0123456789abcdef \
 #   TRAINERS="trainer-0 trainer-1" VALIDATORS="validator-0 validator-1" LEDGERS="ledger-0" OPERATORS="" \
-#   KEEPERS="ledger-0" ARCHIVERS="" \
+#   KEEPERS="ledger-0" ARCHIVERS="" UPDATE_BYTES=5000000 \
 #   sh kafka-acls.sh
 #
 # ADMIN is a file of client properties of a super user; CHAIN the first 16 digits of the chain id (flobc status).
@@ -14,6 +14,12 @@ set -eu
 LOG="${FLOBC_KAFKA_TOPIC_PREFIX:-}flobc.$CHAIN.log"
 UPDATES="${FLOBC_KAFKA_TOPIC_PREFIX:-}flobc.$CHAIN.updates"
 
+# A user may write one update in ten seconds, and at least 100 kB/s. UPDATE_BYTES is the size of an update at most: four
+# bytes for each parameter. Nodes must read all that is written, so a higher rate makes a flood more expensive for them.
+WRITE_BYTES_PER_S=$((${UPDATE_BYTES:-0} / 10))
+if [ "$WRITE_BYTES_PER_S" -lt 100000 ]; then WRITE_BYTES_PER_S=100000; fi
+
+# The rates for reading.
 TRAINER_BYTES_PER_S="${TRAINER_BYTES_PER_S:-10000000}"
 VALIDATOR_BYTES_PER_S="${VALIDATOR_BYTES_PER_S:-100000000}"
 
@@ -26,11 +32,11 @@ allow() { # TOPIC OPERATIONS USERS
     kafka-acls.sh --bootstrap-server "$KAFKA" --command-config "$ADMIN" --add --topic "$topic" "$@"
 }
 
-limit() { # BYTES_PER_S USERS
+limit() { # READ_BYTES_PER_S USERS
     for user in $2; do
         kafka-configs.sh --bootstrap-server "$KAFKA" --command-config "$ADMIN" --alter \
             --entity-type users --entity-name "$user" \
-            --add-config "producer_byte_rate=$1,consumer_byte_rate=$1"
+            --add-config "producer_byte_rate=$WRITE_BYTES_PER_S,consumer_byte_rate=$1"
     done
 }
 

@@ -9,6 +9,14 @@ groups:
           summary: "{{ $labels.job }} {{ $labels.instance }} reads what was written {{ $value | humanizeDuration }} ago."
           description: "It reads the topic {{ $labels.topic }} more slowly than others write it."
           runbook: flobc docs ConsumerBehind
+      - alert: TopicFlooded
+        expr: max by (namespace, release, topic, cause, sender) (flobc_flood) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The topic {{ $labels.topic }} is flooded with records of no use ({{ $labels.cause }})."
+          description: "They name {{ or $labels.sender \"no member\" }}, but any client can copy or forge records."
+          runbook: flobc docs TopicFlooded
       - alert: PublishErrors
         expr: increase(flobc_kafka_publish_errors_total[5m]) > 0
         for: 2m

@@ -35,6 +35,29 @@ tests:
       - eval_time: 10m
         alertname: ConsumerBehind
         exp_alerts: []
+  - name: "TopicFlooded: forged records"
+    interval: 1m
+    input_series:
+      - series: 'flobc_flood{namespace="n", release="r", job="ledger", instance="a", topic="log", cause="forged", sender="v"}'
+        values: '1x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: TopicFlooded
+        exp_alerts:
+          - exp_labels: {severity: "warning", namespace: "n", release: "r", topic: "log", cause: "forged", sender: "v"}
+            exp_annotations:
+              summary: "The topic log is flooded with records of no use (forged)."
+              description: "They name v, but any client can copy or forge records."
+              runbook: flobc docs TopicFlooded
+  - name: "TopicFlooded: one burst"
+    interval: 1m
+    input_series:
+      - series: 'flobc_flood{namespace="n", release="r", job="ledger", instance="a", topic="log", cause="strangers"}'
+        values: '1 1 0x60'
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: TopicFlooded
+        exp_alerts: []
   - name: "PublishErrors: again and again"
     interval: 1m
     input_series:
