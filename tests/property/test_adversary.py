@@ -63,7 +63,8 @@ DEADLINES_TO_RECOVER = 40
 """A node checks its log at least every ten round timeouts, and a masked chain then needs rounds for new keys."""
 
 ALL_VALIDATORS = frozenset(range(NUM_HONEST))
-validators = st.just(ALL_VALIDATORS) | st.sets(st.integers(0, NUM_HONEST - 1), min_size=1)
+some_validators = st.sets(st.integers(0, NUM_HONEST - 1), min_size=1)
+validators = st.just(ALL_VALIDATORS) | some_validators
 orders = st.permutations(range(NUM_TRAINERS))
 plots = st.builds(
     Plot,
@@ -113,7 +114,7 @@ class Adversary(RuleBasedStateMachine):
         log = self.network.logs[source % len(self.network.logs)]
         self.move(moved, log[: max(len(log) - lost, 0)])
 
-    @rule(deceived=validators, kind=st.sampled_from(ROUND_KINDS[:4]), plot=plots)
+    @rule(deceived=some_validators, kind=st.sampled_from(ROUND_KINDS[:4]), plot=plots)
     def validators_miss_a_record(self, deceived, kind, plot):
         for index in deceived:
             self.network.validators[index].misses = kind
