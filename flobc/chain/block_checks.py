@@ -101,11 +101,11 @@ def read_certified_state(genesis: Genesis, ledger: LedgerPeer) -> ChainState:
         VerificationError: The block is not certified.
         TransientError: The ledger does not have the block's state yet.
     """
+    light_client = build_light_client(genesis, ledger)
     newest_block = ledger.get_head()
     if newest_block is None:
         return build_initial_state(genesis)
 
-    light_client = build_light_client(genesis, ledger)
     light_client.require_certified(newest_block.header, newest_block.certificate)
 
     data = ledger.get_state(newest_block.header.state)

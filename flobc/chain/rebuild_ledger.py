@@ -121,7 +121,7 @@ def open_rebuild_source(path: Path) -> ChainReader:
     plan = load_plan(path)
 
     def fetch_checkpoint() -> Checkpoint | None:
-        with closing(BlobClient(plan.validators)) as peers:
+        with closing(BlobClient(plan.validators, genesis=genesis)) as peers:
             return peers.get_checkpoint()
 
     return open_kafka_log(

@@ -1,4 +1,4 @@
-"""The follower of a trainer service: it takes certified blocks from a ledger, and reads no log."""
+"""The follower of a trainer service: it takes certified blocks from ledgers, and reads no log."""
 
 from __future__ import annotations
 
@@ -15,17 +15,18 @@ from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.state import ChainState, CoreState, build_initial_state, decode_state
 from flobc.protocol.consensus.state_proofs import read_state_proof
 from flobc.protocol.genesis import Genesis
-from flobc.protocol.roles.light_client import Certificate
 
 RETRY_S = 1.0
+STATE_ATTEMPTS = 10
+"""A state is requested this often within ``RETRY_S``. One ledger can send a block just before the others store it."""
 logger = logging.getLogger(__name__)
 
 
 class LightFollower(Follower):
-    """Follows one ledger on its own thread. ``state`` changes only on the scheduler's loop.
+    """Follows the ledgers on its own thread. ``state`` changes only on the scheduler's loop.
 
-    It starts at the ledger's newest block and needs no earlier ones, because the block's certificate proves it. After
-    an error it does the same again, because the ledger may have deleted the next block meanwhile. Every header must be
+    It starts at the ledgers' newest block and needs no earlier ones, because the block's certificate proves it. After
+    an error it does the same again, because the ledgers may have deleted the next block meanwhile. Every header must be
     certified by a quorum of the validators in force, and must prove the part of the state that the follower takes.
 
     Args:
@@ -56,7 +57,12 @@ class LightFollower(Follower):
         """
         return self._start_height is not None and self.state.height >= self._start_height
 
-    def start(self, *, on_block: Callable[[ChainState], None], on_publish: Callable[[bytes], None]) -> None:
+    def start(
+        self,
+        *,
+        on_block: Callable[[ChainState], None] = lambda _: None,
+        on_publish: Callable[[bytes], None] = lambda _: None,
+    ) -> None:
         """Start to follow the ledger.
 
         Args:
@@ -85,51 +91,57 @@ class LightFollower(Follower):
                 self._follow()
             except FlobcError as error:
                 logger.warning("Cannot read blocks from a ledger, retrying: %s", error)
-                if not isinstance(error, TransientError):
-                    self._ledger.distrust()
             self._stopping.wait(RETRY_S)
 
     def _follow(self) -> None:
         """Jump to the ledger's newest block, and take each later one until the stream ends."""
         newest_block = self._ledger.get_head()
         if newest_block is not None and newest_block.height > self._client.head.height:
-            self._take(newest_block, self._client.jump)
+            self._client.require_certified(newest_block.header, newest_block.certificate)
+            self._take(newest_block)
         if self._start_height is None:
             self._start_height = self._client.head.height
 
         for block in self._ledger.follow(self._client.head.height + 1):
-            self._take(block, self._client.accept)
+            head_height = self._client.head.height
+            self._client.require_link(block.header, block.certificate, self._client.head_digest, head_height + 1)
+            self._take(block)
             if self._stopping.is_set():
                 return
 
-    def _take(self, block: Block, accept: Callable[[Header, Certificate], None]) -> None:
-        """Verify a block with ``accept``, and pass its state to the loop."""
-        core, num_unseen_trainers = self._fetch_state(block.header)
-        accept(block.header, block.certificate)
+    def _take(self, block: Block) -> None:
+        """Fetch the state of a block whose certificate is checked, and pass it to the loop.
 
+        Raises:
+            TransientError: If no ledger has this state.
+        """
+        for _ in range(STATE_ATTEMPTS):
+            fetched = self._fetch_state(block.header)
+            if fetched is not None or self._stopping.wait(RETRY_S / STATE_ATTEMPTS):
+                break
+        if fetched is None:
+            raise TransientError(f"no ledger has the state of block {block.height} yet", RETRY_S)
+
+        core, num_unseen_trainers = fetched
+        self._client.follow(block.header, block.certificate)
         state = replace(self._client.build_state(block, core), unseen_trainers=num_unseen_trainers)
         self._scheduler.post(lambda: self._set_state(state))
 
-    def _fetch_state(self, header: Header) -> tuple[CoreState, int]:
-        """Fetch the state to which a header commits, and return it with the number of trainers that it leaves out.
+    def _fetch_state(self, header: Header) -> tuple[CoreState, int] | None:
+        """Return the state to which a header commits with the number of trainers that it leaves out, or None.
 
         With a few keys to follow, only their part of the state is fetched, with a proof. With no keys or with more than
         ``MAX_KEYS``, the whole state is fetched, which leaves out no trainer.
-
-        Raises:
-            TransientError: If the ledger does not have this state yet.
         """
-        if 0 < len(self._keys) <= MAX_KEYS:
-            proof = self._ledger.get_state_proof(header.state, self._keys)
-            if proof is not None:
-                core = read_state_proof(proof, header, self._keys)
-                return core, proof.summary.num_trainers - len(core.trainers)
-        else:
+        if not 0 < len(self._keys) <= MAX_KEYS:
             data = self._ledger.get_state(header.state)
-            if data is not None:
-                return decode_state(data, header.state), 0
+            return None if data is None else (decode_state(data, header.state), 0)
 
-        raise TransientError(f"the ledger does not have the state of block {header.height} yet", RETRY_S)
+        proof = self._ledger.get_state_proof(header, self._keys)
+        if proof is None:
+            return None
+        core = read_state_proof(proof, header, self._keys)
+        return core, proof.summary.num_trainers - len(core.trainers)
 
     def _set_state(self, state: ChainState) -> None:
         self.state = state

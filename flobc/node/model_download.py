@@ -197,7 +197,6 @@ class ModelUpdater:
         headers.append(head)
 
         if any(child.parent != compute_header_digest(parent) for parent, child in itertools.pairwise(headers)):
-            self._ledger.distrust()
             raise DataError(f"a ledger's headers do not lead to block {head.height}")
 
         digests = [header.model_step for header in headers[1:] if header.model_step is not None]

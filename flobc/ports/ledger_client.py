@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from flobc.errors import DataError
 from flobc.protocol.best_model import BestModel
-from flobc.protocol.blocks import Block, CertifiedHeader
+from flobc.protocol.blocks import Block, CertifiedHeader, Header
 from flobc.protocol.consensus.state_proofs import StateProof
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.light_client import LightClient
@@ -67,7 +67,10 @@ class ModelSource(Protocol):
 
 
 class LedgerPeer(ModelSource, Protocol):
-    """A ledger replica. Every method raises TransientError while the replica is unreachable."""
+    """The replicas of a ledger. Every method raises TransientError while all of them are unreachable."""
+
+    def pin_genesis(self, genesis: Genesis) -> None:
+        """From now on, skip each replica whose answer this genesis does not prove, if there are others (CHAIN-58)."""
 
     def get_head(self) -> Block | None:
         """Return the newest certified block with an empty body, or None if the chain has only its genesis."""
@@ -89,17 +92,14 @@ class LedgerPeer(ModelSource, Protocol):
         After the newest block, wait for the next.
         """
 
-    def distrust(self) -> None:
-        """Report that the last answer was invalid. Later requests go to another replica first, if there is one."""
-
     def get_state(self, digest: bytes) -> bytes | None:
         """Return the encoded core state with this digest, or None."""
 
-    def get_state_proof(self, digest: bytes, keys: Sequence[bytes]) -> StateProof | None:
+    def get_state_proof(self, header: Header, keys: Sequence[bytes]) -> StateProof | None:
         """Fetch the part of a core state that concerns some trainers (CHAIN-47).
 
         Args:
-            digest: The ``state`` of a block's header.
+            header: The certified header that commits to the state.
             keys: The public keys of trainers and invitations, at most ``MAX_KEYS``.
 
         Returns:
@@ -112,8 +112,11 @@ class LedgerPeer(ModelSource, Protocol):
     def get_best(self) -> BestModel | None:
         """Return the headers that name the best model, or None. The caller must check them."""
 
-    def get_study(self) -> bytes | None:
-        """Return the content of the chain's ``study.json``, or None. The caller must check it."""
+    def get_study(self, check: Callable[[bytes], object] = ...) -> bytes | None:
+        """Return the content of the chain's ``study.json``, or None. The caller must check it.
+
+        Of several replicas, each one is skipped for whose answer ``check`` raises DataError.
+        """
 
     def get_checkpoint(self) -> Checkpoint | None:
         """Return the checkpoint from which to read the chain, or None if the replica has all blocks.
@@ -149,5 +152,6 @@ def find_reconfiguration(ledger: LedgerPeer, height: int) -> CertifiedHeader | N
 
 
 def build_light_client(genesis: Genesis, ledger: LedgerPeer) -> LightClient:
-    """Return a light client that fetches the reconfigurations that it needs from ``ledger``."""
+    """Pin the genesis at ``ledger``, and return a light client that fetches the reconfigurations from there."""
+    ledger.pin_genesis(genesis)
     return LightClient(genesis, partial(find_reconfiguration, ledger))

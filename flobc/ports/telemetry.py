@@ -34,6 +34,37 @@ class Meter:
         """Add a value to a histogram."""
 
 
+PeerFault = Literal["wrong", "slow", "behind", "missing", "unreachable"]
+"""Why a client has left a ledger or validator for another one (CHAIN-58)."""
+_PEER_FAULTS: dict[PeerFault, str] = {
+    "wrong": "gave a wrong answer",
+    "slow": "was too slow",
+    "behind": "lacks blocks that another one has",
+    "missing": "lacks data that another one has",
+    "unreachable": "did not answer",
+}
+
+
+def describe_peer_fault(address: str, fault: PeerFault) -> str:
+    """Return the sentence about a server that a client has left."""
+    return f"The server at {address} {_PEER_FAULTS[fault]}, so the others are used instead."
+
+
+class PeerReports:
+    """Interface for reporting the faults of gRPC peers. This base class reports nothing.
+
+    Its methods may be called from any thread and never raise.
+    """
+
+    def on_server_left(self, address: str, fault: PeerFault) -> None:
+        """Note that a client has left the server at ``address`` for another one."""
+
+    def on_client_limited(self, client: str) -> None:
+        """Note that a full server has ended a call of the ``client`` that had the most (CHAIN-59)."""
+
+
+NO_PEER_REPORTS = PeerReports()
+
 MAX_TRACES = 128
 """Largest number of traces that one record may carry, or that one span may link to. Further ones are ignored."""
 _FORM = re.compile(rb"(?!ff)[0-9a-f]{2}-(?!0{32})([0-9a-f]{32})-(?!0{16})([0-9a-f]{16})-([0-9a-f]{2})")

@@ -1,4 +1,4 @@
-"""Watches a service's connections for what will stop or slow it: a certificate that expires, and Kafka's quotas."""
+"""Watches a service's connections for what will stop or slow it: expiring certificates, quotas and faulty peers."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from pathlib import Path
 from cryptography import x509
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
-from flobc.ports.telemetry import Meter
+from flobc.ports.telemetry import Meter, PeerFault, PeerReports, describe_peer_fault
 
 FILE_NAME = "connection-warnings"
 """Name of a file in a service's data directory. It lists the warnings for ``flobc doctor``, one a line."""
 RENEW_DAYS = 14
 """The limit of the alert CertificateExpiresSoon. By default, cert-manager has tried to renew for 16 days by then."""
 THROTTLED_S = 600
-"""How long a pause is reported. Rounds, and so bursts of records, can be minutes apart."""
+"""How long a pause or a faulty peer is reported. Rounds, and so bursts of records, can be minutes apart."""
 _DAY_S = 86_400
 
 logger = logging.getLogger(__name__)
@@ -70,8 +70,8 @@ def describe_throttling(subject: str = "this service") -> str:
     return f"Kafka throttles {subject}, so records arrive late; ask Kafka's operator for a higher quota."
 
 
-class ConnectionMonitor:
-    """Warns of certificates that expire soon, and of Kafka's quotas: in metrics, in the log and in a file.
+class ConnectionMonitor(PeerReports):
+    """Warns of expiring certificates, Kafka's quotas and faulty gRPC peers: in metrics, in the log and in a file.
 
     Args:
         meter: Receives the time at which each certificate expires.
@@ -89,10 +89,22 @@ class ConnectionMonitor:
         self._clock = clock
         self._throttled_s = -math.inf
         self._warnings: list[str] = []
+        self._peer_warnings_s: dict[str, float] = {}  # when each one was last true
 
     def on_throttle(self, _pause_s: float) -> None:
         """Note that a broker has paused a connection. Any thread may call this."""
         self._throttled_s = self._clock()
+
+    def on_server_left(self, address: str, fault: PeerFault) -> None:
+        """Count a server that a client has left. Warn too, unless honest servers have this fault as well."""
+        self._meter.add("flobc_grpc_servers_left_total", server=address, fault=fault)
+        if fault not in ("missing", "unreachable"):  # ``flobc doctor`` finds an unreachable server itself
+            self._peer_warnings_s[f"{describe_peer_fault(address, fault)} Tell its operator."] = self._clock()
+
+    def on_client_limited(self, client: str) -> None:
+        """Warn of a client that fills this service's gRPC server."""
+        sentence = f"The client {client} has the largest share of this full server, so some of its calls were ended."
+        self._peer_warnings_s[f"{sentence} If it is honest, add a server; otherwise block it."] = self._clock()
 
     def list_warnings(self) -> list[str]:
         """Return the present warnings, and set the metric. The files are read again, because they may be renewed."""
@@ -100,6 +112,12 @@ class ConnectionMonitor:
         warnings = []
         if now_s < self._throttled_s + THROTTLED_S:
             warnings.append(describe_throttling())
+
+        for warning, at_s in self._peer_warnings_s.copy().items():
+            if now_s < at_s + THROTTLED_S:
+                warnings.append(warning)
+            else:
+                del self._peer_warnings_s[warning]
 
         for name, expiry_s in read_expiries(self._files).items():
             self._meter.set("flobc_certificate_expiry_timestamp_seconds", expiry_s, setting=name)

@@ -27,7 +27,7 @@ def find_study(reader: ChainReader, federation_id: bytes | None = None) -> Start
         DataError: The proof is invalid, or is for another chain or federation.
         VersionError: The proof needs another release.
     """
-    proof = reader.study_proof
+    proof = reader.choose_study_proof(lambda candidate: read_study(candidate, reader.genesis, reader.name))
     return None if proof is None else read_study(proof, reader.genesis, reader.name, federation_id)
 
 

@@ -28,7 +28,7 @@ from tests.support.ports import Proxy
 from tests.support.served_chain import SIZE, Flaky, ServedChain, build_model, drop_body
 from tests.support.waiting import NEVER_S, PATIENCE_S, finish, start, wait_until
 
-PATIENCE = Timeouts(call_s=PATIENCE_S, stream_s=PATIENCE_S, retry_s=PATIENCE_S)
+PATIENCE = Timeouts(call_s=PATIENCE_S, stream_s=PATIENCE_S, retry_s=PATIENCE_S, hedge_s=NEVER_S)
 SHORT_TIMEOUTS = Timeouts(call_s=0.3, stream_s=0.3, retry_s=0.3)
 
 
@@ -268,12 +268,12 @@ def test_the_error_names_every_unreachable_server(count: int) -> None:
     client.close()
 
 
-def test_a_frozen_server_delays_a_download_by_one_answers_time_not_by_a_streams(stores: ServedChain) -> None:
+def test_a_frozen_server_delays_a_download_by_a_moment_not_by_a_timeout(stores: ServedChain) -> None:
     """The proxy keeps the connection open and forwards nothing, as the kernel of a frozen process does."""
     name = stores.genesis.initial_model
     with serve_blobs(stores) as (_, target), proxy_for(target, hold_after=0) as frozen:
         client = BlobClient(
-            [frozen.address, target], timeouts=Timeouts(call_s=0.5, stream_s=NEVER_S, retry_s=PATIENCE_S)
+            [frozen.address, target], timeouts=Timeouts(call_s=NEVER_S, stream_s=NEVER_S, retry_s=PATIENCE_S)
         )
         try:
             np.testing.assert_array_equal(start(client.get_model, name).result(PATIENCE_S), stores.models.get(name))

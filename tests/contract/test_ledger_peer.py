@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import islice
 
 import numpy as np
@@ -132,13 +132,13 @@ def test_proves_a_part_of_a_state(ledger: Ledger) -> None:
     """CHAIN-47."""
     (block,) = ledger.stores.grow()
     own = ledger.stores.genesis.trainers[1]
-    proof = ledger.peer.get_state_proof(block.header.state, [own])
+    proof = ledger.peer.get_state_proof(block.header, [own])
     assert proof is not None
     assert list(read_state_proof(proof, block.header, [own]).trainers) == [own]
     many = [digest(number) for number in range(MAX_KEYS)]
-    read_state_proof(ledger.peer.get_state_proof(block.header.state, many), block.header, many)
+    read_state_proof(ledger.peer.get_state_proof(block.header, many), block.header, many)
     assert ledger.peer.list_notices(many * 2) == []
-    assert ledger.peer.get_state_proof(digest("state"), [own]) is None
+    assert ledger.peer.get_state_proof(replace(block.header, state=digest("state")), [own]) is None
 
 
 def test_returns_models_by_digest(ledger: Ledger) -> None:

@@ -16,7 +16,7 @@ from flobc.ports.stores import (
     StateStore,
     StepStore,
 )
-from flobc.protocol.blocks import EMPTY_BODY, Block
+from flobc.protocol.blocks import EMPTY_BODY, Block, Header
 from flobc.protocol.consensus.state import CoreState
 from flobc.protocol.consensus.state_proofs import StateProof, StateTree
 from flobc.protocol.encoding import decode
@@ -70,7 +70,7 @@ class MemoryLedgerPeer:
                 yield _drop_body(block)
                 height += 1
 
-    def get_study(self) -> None:
+    def get_study(self, check: object = None) -> None:
         return None
 
     def get_best(self) -> None:
@@ -79,16 +79,16 @@ class MemoryLedgerPeer:
     def get_checkpoint(self) -> None:
         """Return None: these stores have all blocks."""
 
-    def distrust(self) -> None:
+    def pin_genesis(self, genesis: Genesis) -> None:
         """Do nothing: there is no other replica."""
 
     def get_state(self, digest: bytes) -> bytes | None:
         """Return the encoded core state with this digest, or None."""
         return self._states.get(digest)
 
-    def get_state_proof(self, digest: bytes, keys: Sequence[bytes]) -> StateProof | None:
-        """Return what the state with this digest has about ``keys``, or None."""
-        state = self.get_state(digest)
+    def get_state_proof(self, header: Header, keys: Sequence[bytes]) -> StateProof | None:
+        """Return what a header's state has about ``keys``, or None."""
+        state = self.get_state(header.state)
         return None if state is None else StateTree(decode(CoreState, state)).prove(keys)
 
     def list_notices(self, trainers: Sequence[bytes]) -> list[TrainerNotice]:

@@ -7,13 +7,17 @@ is decoded. A block that passes this check needs about six times its encoded siz
 
 from __future__ import annotations
 
+import random
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from flobc.adapters.grpc.connections import Addresses, Connections, Timeouts, TlsSettings
+from flobc.adapters.grpc.connections import Addresses, Connections, ServerCalls, Timeouts, TlsSettings
 from flobc.adapters.grpc.generated import blobs_pb2
+from flobc.adapters.grpc.hedged_requests import ask
 from flobc.adapters.grpc.resumable_downloads import (
+    Download,
+    Downloads,
     ModelDownload,
     PayloadDownload,
     StepDownload,
@@ -23,14 +27,18 @@ from flobc.adapters.grpc.resumable_downloads import (
 from flobc.adapters.grpc.streaming import DIGEST_BYTES
 from flobc.adapters.grpc.stubs import BlobsStub
 from flobc.errors import DataError, RemoteProtocolError
-from flobc.ports.stores import Payload
+from flobc.ports.stores import MAX_MODEL_BYTES, Payload
+from flobc.ports.telemetry import NO_PEER_REPORTS, PeerReports
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.encoding import find_end
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.joint_scoring import MAX_PASSES
-from flobc.protocol.roles.log_checkpoint import Checkpoint
+from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
 
 if TYPE_CHECKING:
     from flobc.learning.task_api.task import Vector
+
+T = TypeVar("T")
 
 NUM_DECISIONS_AT = 112
 HEADER_BYTES = 249
@@ -179,31 +187,39 @@ def _require_passes(cursor: _Cursor, num_decisions: int) -> None:
 DEFAULT_TIMEOUTS = Timeouts()
 
 
-def download_model(servers: Connections[Any], digest: bytes, request: Callable[[Any, int], Any]) -> Vector | None:
-    """Return a checked model, or None. ``request`` opens a server's stream of the model from a given piece on."""
+OpenStream = Callable[[ServerCalls, int], Any]
+"""Opens a server's stream from a given piece or chunk on."""
+
+
+def _download(
+    servers: Connections, kind: str, digest: bytes, create: Callable[[], Download[T]], open_stream: OpenStream
+) -> T | None:
+    """Return a checked value from the fastest server that has it, or None."""
     if len(digest) != DIGEST_BYTES:
         return None
+    downloads = Downloads(create)
 
-    download = ModelDownload(digest)
-    return servers.ask(
-        f"model {digest.hex()[:12]}", lambda stub: download.run(partial(request, stub)), lambda: download.progress
-    )
+    def attempt(calls: ServerCalls) -> T:
+        return downloads.run(calls.address, partial(open_stream, calls))
+
+    return ask(servers, kind, digest.hex()[:12], attempt, downloads.count_bytes)
 
 
-def download_step(
-    servers: Connections[Any], digest: bytes, size_bytes: int, request: Callable[..., Any]
-) -> bytes | None:
+def download_model(
+    servers: Connections, digest: bytes, genesis: Genesis | None, open_stream: OpenStream
+) -> Vector | None:
+    """Return a checked model, or None. With a ``genesis``, a larger vector than its model is refused at once."""
+    max_bytes = MAX_MODEL_BYTES if genesis is None else 4 * genesis.model.size  # float32
+    return _download(servers, "model", digest, partial(ModelDownload, digest, max_bytes), open_stream)
+
+
+def download_step(servers: Connections, digest: bytes, size_bytes: int, request: Callable[..., Any]) -> bytes | None:
     """Return a checked step, or None. ``request`` is the class of the service's request."""
-    if len(digest) != DIGEST_BYTES:
-        return None
-    download = StepDownload(digest, size_bytes)
 
-    def attempt(stub: Any) -> bytes:
-        return download.run(
-            lambda first: stub.GetStep(request(digest=digest, first_piece=first), timeout=servers.timeouts.stream_s)
-        )
+    def open_stream(calls: ServerCalls, first: int) -> Any:
+        return calls.GetStep(request(digest=digest, first_piece=first), timeout=servers.timeouts.stream_s)
 
-    return servers.ask(f"step {digest.hex()[:12]}", attempt, lambda: download.progress)
+    return _download(servers, "step", digest, partial(StepDownload, digest, size_bytes), open_stream)
 
 
 class BlobClient:
@@ -216,6 +232,8 @@ class BlobClient:
         tls: The files for mutual TLS, or None for plain connections.
         timeouts: How long to wait for answers, streams and unreachable servers.
         sign: Returns the credential for a model's digest, which each request for that model contains (PRIV-19).
+        genesis: The chain. With it, the client skips a validator whose model is too large or whose checkpoint is false.
+        reports: Learns which validators were left, and why.
     """
 
     def __init__(
@@ -224,19 +242,23 @@ class BlobClient:
         tls: TlsSettings | None = None,
         timeouts: Timeouts = DEFAULT_TIMEOUTS,
         sign: Callable[[bytes], bytes] = lambda _digest: b"",
+        *,
+        genesis: Genesis | None = None,
+        reports: PeerReports = NO_PEER_REPORTS,
     ) -> None:
         self._sign = sign
-        self._servers: Connections[BlobsStub] = Connections(addresses, BlobsStub, tls, timeouts)
+        self._genesis = genesis
+        self._servers = Connections(addresses, BlobsStub, tls, timeouts, reports)
         self._stream_s = timeouts.stream_s
 
     def get_model(self, digest: bytes) -> Vector | None:
         """Return the model with this digest, already checked, as a vector of shape (D,), or None."""
 
-        def request(stub: BlobsStub, first: int) -> Any:
-            message = blobs_pb2.BlobsGetModelRequest(digest=digest, first_piece=first, credential=self._sign(digest))
-            return stub.GetModel(message, timeout=self._stream_s)
+        def open_stream(calls: ServerCalls, first: int) -> Any:
+            request = blobs_pb2.BlobsGetModelRequest(digest=digest, first_piece=first, credential=self._sign(digest))
+            return calls.GetModel(request, timeout=self._stream_s)
 
-        return download_model(self._servers, digest, request)
+        return download_model(self._servers, digest, self._genesis, open_stream)
 
     def get_step(self, digest: bytes, size_bytes: int) -> bytes | None:
         """Return the step with this digest and size, already checked, or None."""
@@ -244,29 +266,29 @@ class BlobClient:
 
     def get_payload(self, update: bytes) -> Payload | None:
         """Return the payload of an update, with signature and Merkle root already checked, or None."""
-        if len(update) != DIGEST_BYTES:
-            return None
-        download = PayloadDownload(update)
 
-        def request(stub: BlobsStub, first: int) -> Any:
-            message = blobs_pb2.GetPayloadRequest(update=update, first_chunk=first)
-            return stub.GetPayload(message, timeout=self._stream_s)
+        def open_stream(calls: ServerCalls, first: int) -> Any:
+            request = blobs_pb2.GetPayloadRequest(update=update, first_chunk=first)
+            return calls.GetPayload(request, timeout=self._stream_s)
 
-        def attempt(stub: BlobsStub) -> Payload:
-            return download.run(partial(request, stub))
-
-        return self._servers.ask(f"the payload of update {update.hex()[:12]}", attempt, lambda: download.progress)
+        create = partial(PayloadDownload, update)
+        return _download(self._servers, "the payload of update", update, create, open_stream)
 
     def get_checkpoint(self) -> Checkpoint | None:
-        """Return a recent checkpoint of any validator, or None. The caller must check it."""
-        request = blobs_pb2.BlobsGetCheckpointRequest()
-        return self._servers.ask(
-            "a checkpoint", lambda stub: download_checkpoint(partial(stub.GetCheckpoint, request), self._stream_s)
-        )
+        """Return a recent checkpoint of any validator, or None. The caller must check it.
 
-    def distrust(self) -> None:
-        """Report that the last answer was invalid; see ``LedgerClient.distrust``."""
-        self._servers.distrust()
+        Each request begins at a random validator, because only the log can show that a checkpoint's offset is false.
+        """
+        request = blobs_pb2.BlobsGetCheckpointRequest()
+
+        def attempt(calls: ServerCalls) -> Checkpoint:
+            checkpoint = download_checkpoint(partial(calls.GetCheckpoint, request), self._stream_s)
+            if self._genesis is not None and len(self._servers.addresses) > 1:
+                resume(self._genesis, checkpoint)
+            return checkpoint
+
+        self._servers.prefer(random.choice(self._servers.addresses))
+        return ask(self._servers, "a checkpoint", "", attempt)
 
     def close(self) -> None:
         """Close all connections."""

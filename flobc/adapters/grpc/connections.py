@@ -1,4 +1,4 @@
-"""Connects a client to several servers, with mutual TLS, retries, failover and health checks.
+"""Connects a client to several servers, with mutual TLS, retries and health checks.
 
 Certificates can be renewed while services run. The files are replaced one by one, or all at once through a link, as in
 a mounted Secret. New connections use the current files; open connections stay as they are.
@@ -7,23 +7,35 @@ a mounted Secret. New connections use the current files; open connections stay a
 from __future__ import annotations
 
 import logging
+import math
 import random
 import re
 import ssl
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from flobc.adapters.grpc.interceptors import StartDeadline, TracePropagator
+from flobc.adapters.grpc.interceptors import TracePropagator
 from flobc.adapters.grpc.streaming import CLIENT_OPTIONS
-from flobc.errors import DataError, FlobcError, TransientError, UsageError
+from flobc.errors import (
+    MAX_QUOTED,
+    DataError,
+    FlobcError,
+    NotFoundError,
+    RemoteProtocolError,
+    TransientError,
+    UsageError,
+    VerificationError,
+)
 from flobc.ports.http_proxy import HttpProxy
+from flobc.ports.telemetry import NO_PEER_REPORTS, PeerFault, PeerReports, describe_peer_fault
 
 logger = logging.getLogger(__name__)
 
@@ -119,9 +131,11 @@ class TlsFiles:
 
 _FIRST_DELAY_S = 0.1
 _MAX_DELAY_S = 1.0
+_REPORT_AGAIN_S = 60.0
+"""A server's fault is reported again after this time, so that a lasting one neither floods the log nor disappears."""
 
-S = TypeVar("S")
-T = TypeVar("T")
+FAILURES = (grpc.RpcError, DataError, NotFoundError, RemoteProtocolError, VerificationError)
+"""The errors for which a server is to blame, so that another one is asked."""
 
 
 @dataclass(frozen=True)
@@ -129,54 +143,87 @@ class Timeouts:
     """How long a client waits, in seconds.
 
     Attributes:
-        call_s: For one answer, and for the start of a stream if there is another server to ask.
+        call_s: For one answer.
         stream_s: For one stream of pieces or blocks. A longer transfer continues in another call.
         retry_s: For unreachable servers, before the caller gets an error.
+        hedge_s: For one server, before another is asked too. This is longer than a round trip around the world.
+        lag_s: For the other servers, after one has sent a block or its head. It covers a TLS handshake, and the second
+            that a ledger may take to notice a block.
     """
 
     call_s: float = 10.0
     stream_s: float = 60.0
     retry_s: float = 5.0
+    hedge_s: float = 0.5
+    lag_s: float = 2.0
 
 
 class Failures:
-    """Collects the reasons why servers did not answer a request. Each server is asked once."""
+    """Collects why each server last failed to answer the request for ``what``."""
 
     def __init__(self, what: str) -> None:
-        self._what = what
-        self._unreachable: list[str] = []
-        self._wrong_answer: DataError | None = None
-        self.any_not_found = False
+        self.what = what
+        self._faults: dict[str, tuple[PeerFault, str]] = {}
+        self._wrong_answer: FlobcError | None = None
+        self._not_found: set[str] = set()
+
+    @property
+    def any_not_found(self) -> bool:
+        """Whether some server has said that it does not have the item."""
+        return bool(self._not_found)
 
     @property
     def any_unreachable(self) -> bool:
         """Whether some server was unreachable and may answer later."""
-        return bool(self._unreachable)
+        return any(fault == "unreachable" for fault, _ in self._faults.values())
 
-    def record(self, address: str, error: grpc.RpcError | DataError) -> None:
-        """Record why a server gave no valid answer: it answered wrongly, lacks the item, or was unreachable."""
-        if isinstance(error, DataError):
-            self._wrong_answer = DataError(f"The answer of {address} for {self._what} is wrong: {error}")
-        elif error.code() is grpc.StatusCode.UNIMPLEMENTED:
-            self._wrong_answer = DataError(f"{address} answers, but does not serve {self._what}; check the address.")
-        elif error.code() is grpc.StatusCode.NOT_FOUND:
-            self.any_not_found = True
-        elif error.code() is grpc.StatusCode.DATA_LOSS:
-            self._wrong_answer = DataError(f"{address} has only a damaged copy of {self._what}: {error.details()}")
+    def is_wrong(self, address: str) -> bool:
+        """Return whether a server's answer was wrong."""
+        return self.explain(address)[0] == "wrong"
+
+    def explain(self, address: str) -> tuple[PeerFault, str]:
+        """Return why a server has given no valid answer, and a sentence about it. Without a failure, it is slow."""
+        fault, details = self._faults.get(address, ("slow", f"Another server sent {self.what} first."))
+        return fault, f"The request for {self.what} failed ({details})." if fault == "unreachable" else details
+
+    def record(self, address: str, error: Any) -> None:
+        """Record one of ``FAILURES``: the server answered wrongly, lacks the item, or was unreachable."""
+        code = error.code() if isinstance(error, grpc.RpcError) else None
+        if isinstance(error, NotFoundError) or code is grpc.StatusCode.NOT_FOUND:
+            self._not_found.add(address)
+            self._faults[address] = ("missing", f"It does not have {self.what}.")
+        elif code is None:
+            self._record_wrong(address, "wrong", f"The answer of {address} for {self.what} is wrong: {error}")
+            if isinstance(error, VerificationError):  # it names the height and the rule
+                self._wrong_answer = error
+        elif code is grpc.StatusCode.UNIMPLEMENTED:
+            self._record_wrong(
+                address, "wrong", f"{address} answers, but does not serve {self.what}; check the address."
+            )
+        elif code is grpc.StatusCode.DATA_LOSS:
+            details = "".join(filter(str.isprintable, str(error.details())[:MAX_QUOTED]))  # the server wrote them
+            self._record_wrong(address, "missing", f"{address} has only a damaged copy of {self.what}: {details}")
         else:
-            self._unreachable.append(f"{address} ({_describe_failure(error)})")
+            self._faults[address] = ("unreachable", _describe_failure(error))
+
+    def _record_wrong(self, address: str, fault: PeerFault, sentence: str) -> None:
+        self._faults[address] = (fault, sentence)
+        self._wrong_answer = DataError(sentence)
 
     def record_end(self, address: str) -> None:
         """Record that a server ended a stream that should never end."""
-        self._unreachable.append(f"{address} (ended the stream)")
+        self._faults[address] = ("unreachable", "ended the stream")
 
     def build_error(self) -> FlobcError:
-        """Return a DataError if an answer was wrong, or a TransientError if no server was reachable."""
-        if self._wrong_answer is not None:
+        """Return the error of a wrong answer, or else a TransientError that names the unreachable servers."""
+        unreachable = [
+            f"{name} ({details})" for name, (fault, details) in self._faults.items() if fault == "unreachable"
+        ]
+        if self._wrong_answer is not None and len(unreachable) < len(self._faults):
             return self._wrong_answer
-        addresses = ", ".join(self._unreachable)
         return TransientError(
-            f"Cannot get {self._what}: no server reachable at {addresses}; is one running there?", delay_s=1.0
+            f"Cannot get {self.what}: no server reachable at {', '.join(unreachable)}; is one running there?",
+            delay_s=1.0,
         )
 
 
@@ -184,8 +231,6 @@ def _describe_failure(error: grpc.RpcError) -> str:
     """Return why a server did not answer: the status code, and hints if TLS seems to be the reason."""
     code = str(error.code().name)
     details = str(error.details())
-    if error.code() is grpc.StatusCode.CANCELLED:
-        return f"{code}, no answer in time"
 
     refusal = re.search(r"HTTP proxy returned response code \d+", details)
     if refusal:
@@ -234,7 +279,39 @@ Addresses = Sequence[str] | Callable[[], Sequence[str]]
 """Servers as HOST:PORT, or a function that returns the current ones. It is called before each request."""
 
 
-class Connections(Generic[S]):
+class ServerCalls:
+    """The stub of the server at ``address`` for one attempt. Another thread can cancel the attempt's streams."""
+
+    def __init__(self, address: str, stub: Any) -> None:
+        self.address = address
+        self.is_cancelled = False
+        self._stub = stub
+        self._streams: list[Any] = []
+
+    def __getattr__(self, method: str) -> Callable[..., Any]:
+        """Return a method of the service, which takes a request and the keyword ``timeout``."""
+        return partial(self._call, getattr(self._stub, method))
+
+    def _call(self, method: Any, request: Any, *, timeout: float) -> Any:
+        result = method(request, timeout=timeout)
+        if isinstance(method, grpc.UnaryStreamMultiCallable):
+            self._streams = [*(stream for stream in self._streams if not stream.done()), result]
+            if self.is_cancelled:
+                result.cancel()
+        return result
+
+    def cancel(self) -> None:
+        """End the running streams, and all later ones. A call with a single answer ends at its deadline."""
+        self.is_cancelled = True
+        for stream in self._streams:
+            stream.cancel()
+
+    def has_caused(self, error: Any) -> bool:
+        """Return whether an attempt's error comes from ``cancel``."""
+        return self.is_cancelled and isinstance(error, grpc.RpcError) and error.code() is grpc.StatusCode.CANCELLED
+
+
+class Connections:
     """Holds one gRPC stub for each server's address. The server that answered last is asked first. Thread-safe.
 
     Args:
@@ -242,6 +319,11 @@ class Connections(Generic[S]):
         build_stub: Returns the service's stub for a channel.
         tls: The files for mutual TLS, or None for plain connections.
         timeouts: How long to wait for answers and for unreachable servers.
+        reports: Learns which servers were left, and why. They are logged in any case.
+
+    Attributes:
+        patience_s: By kind of request, how long the last trials suggest to wait before another server is asked too.
+        late: The addresses of the servers that have missed the last request to all.
 
     Raises:
         UsageError: If there is no address, or a TLS file cannot be read.
@@ -250,9 +332,10 @@ class Connections(Generic[S]):
     def __init__(
         self,
         addresses: Addresses,
-        build_stub: Callable[[grpc.Channel], S],
+        build_stub: Callable[[grpc.Channel], Any],
         tls: TlsSettings | None,
         timeouts: Timeouts,
+        reports: PeerReports = NO_PEER_REPORTS,
     ) -> None:
         self._list_addresses = addresses if callable(addresses) else lambda: addresses
         self._addresses = tuple(self._list_addresses())
@@ -269,6 +352,16 @@ class Connections(Generic[S]):
         self._previous_channels: list[Any] = []
         self._open_channels()
         self._first_index = 0
+
+        self.patience_s: dict[str, float] = {}
+        self.late: set[str] = set()
+        self._reports = reports
+        self._reported_s: dict[tuple[str, PeerFault], float] = {}
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """The servers of the last request."""
+        return self._addresses
 
     @property
     def closed(self) -> bool:
@@ -296,16 +389,11 @@ class Connections(Generic[S]):
                 channel.close()
             self._previous_channels = self._channels
 
-            addresses = self._addresses
-            # Giving up on a stream that is slow to start makes sense only if there is another server to ask.
-            deadlines = [StartDeadline(self.timeouts.call_s)] if len(addresses) > 1 else []
-            self._channels = [_open_channel(address, self._files, *deadlines) for address in addresses]
-            self._stubs = [
-                (address, self._build_stub(channel)) for address, channel in zip(addresses, self._channels, strict=True)
-            ]
+            self._channels = [_open_channel(address, self._files) for address in self._addresses]
+            self._stubs = list(zip(self._addresses, map(self._build_stub, self._channels), strict=True))
 
-    def in_turn(self) -> Iterator[tuple[str, S]]:
-        """Yield each address with its stub, starting with the server that answered last.
+    def list_servers(self) -> list[tuple[str, Any]]:
+        """Return each address with its stub, starting with the server that answered last.
 
         If the addresses or the TLS files have changed, new channels are opened first.
         """
@@ -316,68 +404,35 @@ class Connections(Generic[S]):
             self._open_channels()
 
         stubs = self._stubs
-        first_index = self._first_index
-        for index in range(len(stubs)):
-            if self.closed:
-                return
-            yield stubs[(first_index + index) % len(stubs)]
+        first_index = self._first_index % len(stubs)
+        return stubs[first_index:] + stubs[:first_index]
+
+    def get_stub(self, address: str) -> Any:
+        """Return the current stub of one of the ``addresses``."""
+        return dict(self.list_servers())[address]
 
     def prefer(self, address: str) -> None:
         """Ask this server first from now on."""
         self._first_index = next((index for index, (name, _) in enumerate(self._stubs) if name == address), 0)
 
-    def distrust(self) -> None:
-        """Ask the current first server last from now on."""
-        self._first_index = (self._first_index + 1) % len(self._stubs)
+    def report(self, address: str, fault: PeerFault, details: str) -> None:
+        """Say that the client has left a server for the others. ``details`` is a sentence for the log."""
+        now_s = time.monotonic()
+        is_recent = now_s < self._reported_s.get((address, fault), -math.inf) + _REPORT_AGAIN_S
+        if is_recent or len(self._addresses) == 1:  # the caller gets the error of an only server
+            return
+
+        self._reported_s[address, fault] = now_s
+        level = logging.INFO if fault == "missing" else logging.WARNING  # honest servers differ in what they have
+        logger.log(level, "%s %s", describe_peer_fault(address, fault), details)
+        self._reports.on_server_left(address, fault)
 
     def start_retry(self) -> Retry:
         """Return a new backoff."""
         return Retry(self.timeouts.retry_s, self._closed)
 
-    def ask(self, what: str, attempt: Callable[[S], T], progress: Callable[[], int] = lambda: 0) -> T | None:
-        """Ask one server after the other, and return the first valid answer.
 
-        Args:
-            what: The requested item, for messages.
-            attempt: The function that asks one server. If it raises a gRPC error or DataError, the next one is asked.
-            progress: A function that returns how much has been downloaded. While this grows, the retries continue.
-
-        Returns:
-            The answer, or None if no server gives a valid one and at least one says that it does not have the item.
-
-        Raises:
-            DataError: If all answers were wrong.
-            TransientError: If no server answered in time, or the client was closed.
-        """
-        retry = self.start_retry()
-        while not self.closed:
-            failures = Failures(what)
-            progress_before = progress()
-            for address, stub in self.in_turn():
-                try:
-                    answer = attempt(stub)
-                except (grpc.RpcError, DataError) as error:
-                    failures.record(address, error)
-                    if isinstance(error, DataError):  # the caller never learns of this if another server answers
-                        logger.warning("The answer of %s for %s is wrong: %s", address, what, error)
-                else:
-                    self.prefer(address)
-                    return answer
-
-            if self.closed:
-                break
-            if failures.any_not_found:
-                return None
-
-            if progress() > progress_before:
-                retry.reset()
-            if not failures.any_unreachable or not retry.pause():
-                raise failures.build_error()
-
-        raise TransientError(f"The client was closed before it got {what}; open another one.", _MAX_DELAY_S)
-
-
-def _open_channel(address: str, files: TlsFiles | None, *interceptors: Any) -> Any:
+def _open_channel(address: str, files: TlsFiles | None) -> Any:
     """Return a channel that passes traces on. It uses mutual TLS with ``files``, and no TLS if ``files`` is None."""
     if files is None:
         channel = grpc.insecure_channel(address, options=CLIENT_OPTIONS)
@@ -389,7 +444,7 @@ def _open_channel(address: str, files: TlsFiles | None, *interceptors: Any) -> A
             options["grpc.default_authority"] = files.server_name
         channel = grpc.secure_channel(address, files.build_client_credentials(), options=list(options.items()))
 
-    return grpc.intercept_channel(channel, TracePropagator(), *interceptors)
+    return grpc.intercept_channel(channel, TracePropagator())
 
 
 ANSWER_S = 2.0

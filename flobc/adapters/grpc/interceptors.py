@@ -1,19 +1,83 @@
-"""Interceptors: every call is counted, timed and connected to its trace, and a stream must start in time."""
+"""Interceptors: every call gets a fair share of its server, and is counted, timed and connected to its trace."""
 
 from __future__ import annotations
 
-import threading
 import time
 from collections import namedtuple
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
+from urllib.parse import unquote
 
 import grpc
+from google.protobuf.message import DecodeError
 
+from flobc.adapters.grpc.fair_shares import Client, ShareExceeded, Shares, serving
+from flobc.errors import MAX_QUOTED
 from flobc.ports.telemetry import NO_SPAN, Meter, Tracer, get_current_trace, read_traceparent, spanning
 
 Answer = Callable[[Any, Any], Awaitable[Any]]
 """A gRPC handler: takes a request and its context, and returns the answer."""
+
+
+class AdmissionInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  # the library has no types
+    """Charges every call to its client, also health checks and reflection (CHAIN-59).
+
+    gRPC starts the handler of a single request only when that request has arrived, and a client need never send it. So
+    each handler is offered as one that reads a stream of requests, which starts at once. Clients see no difference.
+    """
+
+    def __init__(self, shares: Shares) -> None:
+        self._shares = shares
+
+    async def intercept_service(
+        self, continuation: Callable[[Any], Awaitable[Any]], handler_call_details: grpc.HandlerCallDetails
+    ) -> Any:
+        """Return the method's handler, wrapped so that its calls count from their first byte."""
+        handler = await continuation(handler_call_details)
+        if handler is None:
+            return None
+
+        async def admitted(requests: AsyncIterator[bytes], context: grpc.aio.ServicerContext) -> Any:
+            client = _identify(context)
+            try:
+                with serving(self._shares, client):
+                    async with self._shares.calls.hold(client, 1):
+                        return await _answer(handler, requests, context)
+            except ShareExceeded as error:
+                status = (grpc.StatusCode.RESOURCE_EXHAUSTED, str(error))
+            except DecodeError:
+                status = (grpc.StatusCode.INVALID_ARGUMENT, "The request is malformed; see proto/flobc/v1.")
+            # Sending the status may block. So it comes after the error is gone, whose frames hold the answer.
+            return await context.abort(*status)
+
+        build = (
+            grpc.stream_stream_rpc_method_handler
+            if handler.response_streaming
+            else grpc.stream_unary_rpc_method_handler
+        )
+        return build(admitted, response_serializer=handler.response_serializer)
+
+
+def _identify(context: grpc.aio.ServicerContext) -> Client:
+    """Return a call's client. The authority has signed its certificate's names."""
+    names = b",".join(context.peer_identities() or ()).decode(errors="replace")
+    host, _, port = unquote(context.peer()).partition(":")[2].rpartition(":")  # such as ipv4:10.0.0.1:50000
+    return Client("".join(filter(str.isprintable, names[:MAX_QUOTED])), host, port)
+
+
+async def _answer(handler: Any, requests: AsyncIterator[bytes], context: grpc.aio.ServicerContext) -> Any:
+    """Read and decode a call's request, and run its handler."""
+    if handler.request_streaming:  # only reflection, whose handler yields its answers
+        decoded = (handler.request_deserializer(data) async for data in requests)
+        async for response in handler.stream_stream(decoded, context):
+            await context.write(response)
+        return None
+
+    data = await anext(aiter(requests), None)
+    if data is None:
+        await context.abort(grpc.StatusCode.INVALID_ARGUMENT, "The call has no request; send exactly one.")
+    answer = handler.unary_stream if handler.response_streaming else handler.unary_unary
+    return await answer(handler.request_deserializer(data), context)
 
 
 class TelemetryInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  # the library has no types
@@ -57,6 +121,9 @@ class TelemetryInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  #
             except grpc.aio.AbortError:
                 code = _read_code(context)
                 raise
+            except ShareExceeded:
+                code = "RESOURCE_EXHAUSTED"
+                raise
             except Exception:
                 code = "UNKNOWN"
                 raise
@@ -92,30 +159,6 @@ class TracePropagator(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientIn
         return continuation(_add_trace(details), request)
 
     intercept_unary_stream = intercept_unary_unary
-
-
-class StartDeadline(grpc.UnaryStreamClientInterceptor):  # type: ignore[misc]  # the library has no types
-    """Cancels a stream if the server has not sent its initial metadata after ``timeout_s``.
-
-    A stream's own deadline must allow for a large transfer. Without this one, a frozen server would use up all of it,
-    because its kernel keeps the connection open.
-    """
-
-    def __init__(self, timeout_s: float) -> None:
-        self._timeout_s = timeout_s
-
-    def intercept_unary_stream(self, continuation: Callable[..., Any], details: Any, request: Any) -> Any:
-        """Start the call, and return it when the server has answered or the call has ended."""
-        call = continuation(details, request)
-        if details.timeout is None or details.timeout > self._timeout_s:
-            timer = threading.Timer(self._timeout_s, call.cancel)
-            timer.daemon = True
-            timer.start()
-            try:
-                call.initial_metadata()
-            finally:
-                timer.cancel()
-        return call
 
 
 def _add_trace(details: Any) -> Any:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -15,24 +16,25 @@ from flobc.adapters.grpc.clients import (
     download_step,
     require_block_layout,
 )
-from flobc.adapters.grpc.connections import Connections, Failures, Timeouts, TlsSettings
+from flobc.adapters.grpc.connections import Connections, ServerCalls, Timeouts, TlsSettings
 from flobc.adapters.grpc.generated import ledger_pb2
-from flobc.adapters.grpc.resumable_downloads import (
-    decode_answer,
-    download_object,
-)
+from flobc.adapters.grpc.hedged_requests import ask, ask_all
+from flobc.adapters.grpc.merged_streams import MergedStreams
+from flobc.adapters.grpc.resumable_downloads import decode_answer, download_object
 from flobc.adapters.grpc.streaming import DIGEST_BYTES, MAX_BLOCK_BYTES, MAX_HEIGHT
 from flobc.adapters.grpc.stubs import LedgerStub
-from flobc.errors import DataError, UsageError
-from flobc.ports.ledger_client import MAX_KEYS, MAX_STUDY_BYTES, TrainerNotice
-from flobc.protocol.best_model import BestModel
-from flobc.protocol.blocks import EMPTY_BODY, Block, UpdateProof
+from flobc.errors import DataError, NotFoundError, UsageError
+from flobc.ports.ledger_client import MAX_KEYS, MAX_PAGE, MAX_STUDY_BYTES, TrainerNotice
+from flobc.ports.telemetry import NO_PEER_REPORTS, PeerReports
+from flobc.protocol.best_model import BestModel, choose_best
+from flobc.protocol.blocks import EMPTY_BODY, Block, CertifiedHeader, Header, UpdateProof, compute_header_digest
 from flobc.protocol.consensus.state import compute_state_digest
-from flobc.protocol.consensus.state_proofs import StateProof
+from flobc.protocol.consensus.state_proofs import StateProof, read_state_proof
 from flobc.protocol.encoding import encode
-from flobc.protocol.genesis import Genesis, decode_genesis
+from flobc.protocol.genesis import Genesis, decode_genesis, get_chain_id
 from flobc.protocol.merkle import verify_inclusion
-from flobc.protocol.roles.log_checkpoint import Checkpoint
+from flobc.protocol.roles.light_client import LightClient, require_certified
+from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
 from flobc.protocol.versions import has_other_version
 
 if TYPE_CHECKING:
@@ -41,35 +43,70 @@ if TYPE_CHECKING:
 _SUMMARY_BYTES = 1 << 20
 _LEAF_BYTES = 1 << 14
 """Far above the sizes in an honest proof, which is decoded before it can be checked."""
+_MAX_GENESIS_BYTES = 1 << 24
+"""A genesis is decoded unchecked too. With ten thousand named trainers, one has a tenth of this size."""
+_MAX_NOTICES = 16 * MAX_KEYS
+"""More than there are kinds of notices for all trainers of one request."""
+_USUAL_LAG = 2
+"""Honest ledgers can differ by this many blocks, if rounds are shorter than a request."""
 
 
 class LedgerClient:
-    """Reads a chain from one or more ledger replicas. Implements the port ``LedgerPeer``.
+    """Reads a chain from one or more ledgers, none of which can hold it back. Implements the port ``LedgerPeer``.
 
-    The client checks digests, heights and encodings, and skips a server whose answer is wrong. The caller must check
-    certificates. Methods return None if no reachable server has the item. They raise TransientError if no server is
-    reachable for some seconds, and DataError if all answers are wrong.
+    The client checks digests, heights and encodings, and skips a server whose answer is wrong. After ``pin_genesis``,
+    it also checks certificates and proofs to choose among several servers (CHAIN-58). The answers of an only server
+    need no choice, so the caller must check them in any case.
+
+    Methods return None if no reachable server has the item. They raise TransientError if no server is reachable for
+    some seconds, and DataError or VerificationError if all answers are wrong.
 
     Args:
-        addresses: The replicas as HOST:PORT. The one that answered last is asked first.
+        addresses: The ledgers as HOST:PORT.
         tls: The files for mutual TLS, or None for plain connections.
         timeouts: How long to wait for answers, streams and unreachable servers.
+        reports: Learns which ledgers were left, and why.
     """
 
     def __init__(
-        self, addresses: Sequence[str], tls: TlsSettings | None = None, timeouts: Timeouts = DEFAULT_TIMEOUTS
+        self,
+        addresses: Sequence[str],
+        tls: TlsSettings | None = None,
+        timeouts: Timeouts = DEFAULT_TIMEOUTS,
+        reports: PeerReports = NO_PEER_REPORTS,
     ) -> None:
-        self._servers: Connections[LedgerStub] = Connections(addresses, LedgerStub, tls, timeouts)
+        self._servers = Connections(tuple(dict.fromkeys(addresses)), LedgerStub, tls, timeouts, reports)
         self._name = ",".join(addresses)
         self._call_s = timeouts.call_s
         self._stream_s = timeouts.stream_s
 
+        self._genesis: Genesis | None = None
+        self._light_clients: dict[str, LightClient] = {}  # by address; empty if there is no choice to make
+
+    def pin_genesis(self, genesis: Genesis) -> None:
+        """From now on, skip each ledger whose answer this genesis does not prove."""
+        if genesis == self._genesis:
+            return
+        self._genesis = genesis
+
+        # Each ledger must prove its own blocks, so that a liar cannot make those of another one look unproven.
+        addresses = self._servers.addresses
+        if len(addresses) > 1:
+            self._light_clients = {
+                address: LightClient(genesis, partial(self._find_reconfiguration, address)) for address in addresses
+            }
+
     def get_head(self) -> Block | None:
-        """Return the newest certified block with an empty body, or None if the chain has only its genesis."""
-        request = ledger_pb2.GetHeadRequest()
-        return self._servers.ask(
-            "the head", lambda stub: _decode_certified(stub.GetHead(request, timeout=self._call_s).block)
-        )
+        """Return the newest certified block of all ledgers with an empty body, or None if there is only the genesis."""
+        heads = ask_all(self._servers, "the head", self._fetch_head)
+        heights = {address: 0 if head is None else head.height for address, head in heads.items()}
+        newest_address = max(heights, key=heights.__getitem__)
+
+        for address, height in heights.items():
+            if height + _USUAL_LAG < heights[newest_address]:
+                details = f"It is at block {height}, and {newest_address} at block {heights[newest_address]}."
+                self._servers.report(address, "behind", details)
+        return heads[newest_address]
 
     def get_block(self, height: int) -> Block | None:
         """Return the block at this height with its body, or None."""
@@ -77,62 +114,48 @@ class LedgerClient:
             return None
         request = ledger_pb2.GetBlockRequest(height=height)
 
-        def attempt(stub: LedgerStub) -> Block:
-            data = download_object(partial(stub.GetBlock, request), self._stream_s, MAX_BLOCK_BYTES)
+        def attempt(calls: ServerCalls) -> Block:
+            data = download_object(partial(calls.GetBlock, request), self._stream_s, MAX_BLOCK_BYTES)
             require_block_layout(data)
-            return _require_height(decode_answer(Block, data), height)
+            block = _require_height(decode_answer(Block, data), height)
+            if self._light_clients:
+                require_certified(self._light_clients[calls.address], block, height)
+            return block
 
-        return self._servers.ask(f"block {height}", attempt)
+        return ask(self._servers, "block", str(height), attempt)
 
     def list_blocks(self, height: int, limit: int = 0) -> list[Block]:
         """Return one page of consecutive blocks from ``height`` on, with empty bodies.
 
         A page has at most ``limit`` blocks. With a ``limit`` of 0, the server chooses the size. An empty page means
-        that there is no block at ``height`` yet.
+        that no server has a block at ``height`` yet.
         """
         _check_start(height)
-        request = ledger_pb2.ListBlocksRequest(from_height=height, limit=limit)
 
-        def attempt(stub: LedgerStub) -> list[Block]:
-            page = stub.ListBlocks(request, timeout=self._call_s).blocks
-            return [_require_height(_decode_certified(data), height + index) for index, data in enumerate(page)]
+        def attempt(calls: ServerCalls) -> list[Block]:
+            page = self._fetch_page(calls, height, limit)
+            if not page:
+                raise NotFoundError(f"The ledger has no block {height}.")
+            for block in page:
+                self._check(calls, block)
+            return page
 
-        return self._servers.ask(f"blocks from {height} on", attempt) or []
+        return ask(self._servers, "blocks from", f"{height} on", attempt) or []
 
     def follow(self, height: int) -> Iterator[Block]:
-        """Yield each certified block from ``height`` on, with an empty body, and wait for further blocks.
+        """Yield each certified block from ``height`` on, with an empty body, as soon as any ledger has it.
 
-        If a stream breaks, the client continues at the next height by itself. The iteration ends when the client is
-        closed.
+        If a stream breaks, the client continues it by itself. The iteration ends when the client is closed.
         """
         _check_start(height)
-        retry = self._servers.start_retry()
 
-        while not self._servers.closed:
-            failures = Failures(f"blocks from {height} on")
-            for address, stub in self._servers.in_turn():
-                try:
-                    for block in self._follow_one(stub, height):
-                        retry.reset()
-                        self._servers.prefer(address)
-                        yield block
-                        height += 1
-                except (grpc.RpcError, DataError) as error:
-                    if isinstance(error, grpc.RpcError) and error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
-                        # no new block during the whole stream, which is not a failure
-                        retry.reset()
-                    failures.record(address, error)
-                else:
-                    failures.record_end(address)
+        def read_height(calls: ServerCalls) -> int:
+            head = self._fetch_head(calls)
+            return 0 if head is None else head.height
 
-            if self._servers.closed:
-                return
-            if not retry.pause() and not self._servers.closed:  # ``close`` also ends the pause
-                raise failures.build_error()
-
-    def distrust(self) -> None:
-        """Report that the last answer was invalid. From now on, the server at the next address is asked first."""
-        self._servers.distrust()
+        yield from MergedStreams(
+            self._servers, height, open_stream=self._open_stream, check=self._check, read_height=read_height
+        )
 
     def get_state(self, digest: bytes) -> bytes | None:
         """Return the encoded core state with this digest, already checked, or None."""
@@ -140,48 +163,51 @@ class LedgerClient:
             return None
         request = ledger_pb2.GetStateRequest(digest=digest)
 
-        def attempt(stub: LedgerStub) -> bytes:
-            state = download_object(partial(stub.GetState, request), self._stream_s)
+        def attempt(calls: ServerCalls) -> bytes:
+            state = download_object(partial(calls.GetState, request), self._stream_s)
             if compute_state_digest(state) != digest:
                 raise DataError("it has another digest")
             return state
 
-        return self._servers.ask(f"state {digest.hex()[:12]}", attempt)
+        return ask(self._servers, "state", digest.hex()[:12], attempt)
 
-    def get_state_proof(self, digest: bytes, keys: Sequence[bytes]) -> StateProof | None:
-        """Return the entries for ``keys`` in the state with this digest, with their proof; None if no server has it.
+    def get_state_proof(self, header: Header, keys: Sequence[bytes]) -> StateProof | None:
+        """Return the entries for ``keys`` in a header's state, with their proof; None if no server has it.
 
         The caller must check the proof (CHAIN-47).
         """
-        request = ledger_pb2.GetStateProofRequest(digest=digest, keys=keys)
+        request = ledger_pb2.GetStateProofRequest(digest=header.state, keys=keys)
 
-        def attempt(stub: LedgerStub) -> StateProof:
+        def attempt(calls: ServerCalls) -> StateProof:
             max_bytes = _SUMMARY_BYTES + len(keys) * _LEAF_BYTES
-            data = download_object(partial(stub.GetStateProof, request), self._stream_s, max_bytes)
-            return decode_answer(StateProof, data)
+            data = download_object(partial(calls.GetStateProof, request), self._stream_s, max_bytes)
+            proof = decode_answer(StateProof, data)
+            if self._light_clients:
+                read_state_proof(proof, header, keys)
+            return proof
 
-        return self._servers.ask(f"a part of state {digest.hex()[:12]}", attempt)
+        return ask(self._servers, "a part of state", header.state.hex()[:12], attempt)
 
     def list_notices(self, trainers: Sequence[bytes]) -> list[TrainerNotice]:
         """Return a server's notices about these trainers."""
 
-        def attempt(stub: LedgerStub) -> list[TrainerNotice]:
+        def attempt(calls: ServerCalls) -> list[TrainerNotice]:
             notices = []
             for first in range(0, len(trainers), MAX_KEYS):
                 request = ledger_pb2.ListNoticesRequest(trainers=trainers[first : first + MAX_KEYS])
-                for item in stub.ListNotices(request, timeout=self._call_s).notices:
+                for item in calls.ListNotices(request, timeout=self._call_s).notices[:_MAX_NOTICES]:
                     notices.append(TrainerNotice(item.trainer, item.kind, item.cause, item.message))
             return notices
 
-        return self._servers.ask("the notices", attempt) or []
+        return ask(self._servers, "the notices", "", attempt) or []
 
     def get_model(self, digest: bytes) -> Vector | None:
         """Return the model with this digest, already checked, as a vector of shape (D,), or None."""
 
-        def request(stub: LedgerStub, first: int) -> Any:
-            return stub.GetModel(ledger_pb2.GetModelRequest(digest=digest, first_piece=first), timeout=self._stream_s)
+        def open_stream(calls: ServerCalls, first: int) -> Any:
+            return calls.GetModel(ledger_pb2.GetModelRequest(digest=digest, first_piece=first), timeout=self._stream_s)
 
-        return download_model(self._servers, digest, request)
+        return download_model(self._servers, digest, self._genesis, open_stream)
 
     def get_step(self, digest: bytes, size_bytes: int) -> bytes | None:
         """Return the step with this digest and size, already checked, or None."""
@@ -197,60 +223,129 @@ class LedgerClient:
             return None
         request = ledger_pb2.GetProofRequest(height=height, update=update)
 
-        def attempt(stub: LedgerStub) -> UpdateProof:
-            proof = decode_answer(UpdateProof, stub.GetProof(request, timeout=self._call_s).proof)
+        def attempt(calls: ServerCalls) -> UpdateProof:
+            proof = decode_answer(UpdateProof, calls.GetProof(request, timeout=self._call_s).proof)
             if proof.header.height != height or proof.decision.update != update or not _is_included(proof):
                 raise DataError("it proves something else")
+            self._check(calls, proof)
             return proof
 
-        return self._servers.ask(f"the proof of update {update.hex()[:12]}", attempt)
+        return ask(self._servers, "the proof of update", update.hex()[:12], attempt)
 
     def get_genesis(self) -> Genesis | None:
-        """Return a server's genesis. The caller must check that its digest is the expected chain id."""
+        """Return the servers' genesis. The caller must check that its digest is the expected chain id.
+
+        Raises:
+            DataError: If the servers have different ones, because nothing shows which is the right one.
+        """
         request = ledger_pb2.GetGenesisRequest()
 
-        def attempt(stub: LedgerStub) -> bytes:
-            data = download_object(partial(stub.GetGenesis, request), self._stream_s)
-            # Malformed bytes raise DataError, so that the next replica is asked. A genesis of another protocol version
+        def attempt(calls: ServerCalls) -> bytes:
+            data = download_object(partial(calls.GetGenesis, request), self._stream_s, _MAX_GENESIS_BYTES)
+            # Malformed bytes raise DataError, so that the other replicas count. A genesis of another protocol version
             # is no wrong answer, because all replicas would send it; ``decode_genesis`` reports it below.
             if not has_other_version(data):
                 decode_answer(Genesis, data)
             return data
 
-        data = self._servers.ask("the genesis", attempt)
-        return None if data is None else decode_genesis(data, self._name)
+        answers = ask_all(self._servers, "the genesis", attempt)
+        geneses = {address: decode_genesis(data, self._name) for address, data in answers.items()}
+        if len(set(answers.values())) > 1:
+            chains = ", ".join(f"{address} has {get_chain_id(each).hex()[:12]}" for address, each in geneses.items())
+            raise DataError(f"The ledgers serve different chains ({chains}); name only those of the expected one.")
+        return next(iter(geneses.values()), None)
 
     def get_best(self) -> BestModel | None:
-        """Return the headers that name the best model, or None. The caller must check them."""
+        """Return the headers that name the best model of all ledgers, or None. The caller must check them."""
 
-        def attempt(stub: LedgerStub) -> BestModel:
-            answer = stub.GetBest(ledger_pb2.GetBestRequest(), timeout=self._call_s)
+        def attempt(calls: ServerCalls) -> BestModel:
+            answer = calls.GetBest(ledger_pb2.GetBestRequest(), timeout=self._call_s)
             block = _decode_certified(answer.block)
             child = _decode_certified(answer.child)
+            if self._light_clients:
+                parent = compute_header_digest(block.header)
+                client = self._light_clients[calls.address]
+                client.require_link(child.header, child.certificate, parent, block.height + 1)
             return BestModel(block.certified_header, child.certified_header)
 
-        return self._servers.ask("the best model", attempt)
+        best = None
+        candidates = sorted(ask_all(self._servers, "the best model", attempt).values(), key=lambda each: each.height)
+        for candidate in candidates:
+            best = candidate if best is None else choose_best(best, candidate.block, candidate.child)
+        return best
 
-    def get_study(self) -> bytes | None:
-        """Return the content of the chain's ``study.json``, or None. The caller must check it."""
+    def get_study(self, check: Callable[[bytes], object] = lambda _: None) -> bytes | None:
+        """Return the content of the chain's ``study.json``, or None. The caller must check it.
+
+        Of several ledgers, each one is skipped for whose answer ``check`` raises DataError.
+        """
         request = ledger_pb2.GetStudyRequest()
-        return self._servers.ask(
-            "the study", lambda stub: download_object(partial(stub.GetStudy, request), self._stream_s, MAX_STUDY_BYTES)
-        )
+
+        def attempt(calls: ServerCalls) -> bytes:
+            proof = download_object(partial(calls.GetStudy, request), self._stream_s, MAX_STUDY_BYTES)
+            if self._light_clients:
+                check(proof)
+            return proof
+
+        return next(iter(ask_all(self._servers, "the study", attempt).values()), None)
 
     def get_checkpoint(self) -> Checkpoint | None:
-        """Return the checkpoint from which to read a server's chain, or None. The caller must check it."""
+        """Return the checkpoint from which all ledgers have the chain, or None. The caller must check it.
+
+        A ledger that claims to have older blocks than the others could withhold them, so the newest checkpoint counts.
+        """
         request = ledger_pb2.GetCheckpointRequest()
-        return self._servers.ask(
-            "a checkpoint", lambda stub: download_checkpoint(partial(stub.GetCheckpoint, request), self._stream_s)
-        )
+
+        def attempt(calls: ServerCalls) -> Checkpoint:
+            checkpoint = download_checkpoint(partial(calls.GetCheckpoint, request), self._stream_s)
+            if self._light_clients:
+                resume(self._light_clients[calls.address].genesis, checkpoint)
+            return checkpoint
+
+        checkpoints = ask_all(self._servers, "a checkpoint", attempt).values()
+        return max(checkpoints, key=lambda checkpoint: checkpoint.height, default=None)
 
     def close(self) -> None:
         """Close all connections; a running ``follow`` ends."""
         self._servers.close()
 
-    def _follow_one(self, stub: LedgerStub, height: int) -> Iterator[Block]:
-        call = stub.Follow(ledger_pb2.FollowRequest(from_height=height), timeout=self._stream_s)
+    def _check(self, calls: ServerCalls, item: Block | UpdateProof) -> None:
+        """Raise VerificationError if there is a choice of ledgers, and this one's header is not certified."""
+        if self._light_clients:
+            self._light_clients[calls.address].require_certified(item.header, item.certificate)
+
+    def _fetch_head(self, calls: ServerCalls) -> Block | None:
+        try:
+            head = _decode_certified(calls.GetHead(ledger_pb2.GetHeadRequest(), timeout=self._call_s).block)
+        except grpc.RpcError as error:
+            if error.code() is grpc.StatusCode.NOT_FOUND:  # this is an answer too: the ledger is at the genesis
+                return None
+            raise
+        self._check(calls, head)
+        return head
+
+    def _fetch_page(self, calls: ServerCalls, height: int, limit: int) -> list[Block]:
+        request = ledger_pb2.ListBlocksRequest(from_height=height, limit=limit)
+        page = calls.ListBlocks(request, timeout=self._call_s).blocks[: limit or MAX_PAGE]
+        return [_require_height(_decode_certified(data), height + index) for index, data in enumerate(page)]
+
+    def _find_reconfiguration(self, address: str, height: int) -> CertifiedHeader | None:
+        """Fetch an unchecked reconfiguration from one ledger: from its blocks, or else from its checkpoint."""
+        calls = ServerCalls(address, self._servers.get_stub(address))
+        with suppress(grpc.RpcError):  # the ledger has deleted the block, or fails again below
+            if page := self._fetch_page(calls, height, 1):
+                return page[0].certified_header
+
+        start = partial(calls.GetCheckpoint, ledger_pb2.GetCheckpointRequest())
+        try:
+            return download_checkpoint(start, self._stream_s).find_reconfiguration(height)
+        except grpc.RpcError as error:
+            if error.code() is grpc.StatusCode.NOT_FOUND:
+                return None
+            raise
+
+    def _open_stream(self, calls: ServerCalls, height: int) -> Iterator[Block]:
+        call = calls.Follow(ledger_pb2.FollowRequest(from_height=height), timeout=self._stream_s)
         try:
             for index, response in enumerate(call):
                 yield _require_height(_decode_certified(response.block), height + index)
@@ -264,6 +359,7 @@ def _check_start(height: int) -> None:
 
 
 def _decode_certified(data: bytes) -> Block:
+    require_block_layout(data)
     block = decode_answer(Block, data)
     if block.body != EMPTY_BODY:
         raise DataError("it has a body")

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
-from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NoReturn
@@ -12,9 +10,10 @@ from typing import TYPE_CHECKING, NoReturn
 import grpc
 
 from flobc.adapters.grpc.connections import TlsSettings
+from flobc.adapters.grpc.fair_shares import FairQueue, get_client, hold_memory, run_in_turn
 from flobc.adapters.grpc.generated import ledger_pb2, pieces_pb2
 from flobc.adapters.grpc.servers import ServiceServer
-from flobc.adapters.grpc.servicers import GetCheckpoint, send_checkpoint
+from flobc.adapters.grpc.servicers import EncodedCheckpoints, GetCheckpoint
 from flobc.adapters.grpc.streaming import (
     CertifiedBlocks,
     SharedReads,
@@ -32,7 +31,7 @@ from flobc.adapters.grpc.stubs import LEDGER, add_service
 from flobc.errors import UsageError
 from flobc.ports.ledger_client import MAX_PAGE, TrainerNotice
 from flobc.ports.stores import BlockStore, Readable, StateStore
-from flobc.ports.telemetry import NO_TRACES, SILENCE, Meter, Tracer
+from flobc.ports.telemetry import NO_PEER_REPORTS, NO_TRACES, SILENCE, Meter, PeerReports, Tracer
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import EMPTY_BODY, Block, Header, find_update_proof
 from flobc.protocol.consensus.state import build_initial_state, decode_state
@@ -47,9 +46,9 @@ if TYPE_CHECKING:
 DEFAULT_PAGE = 100
 MAX_PAGE_BYTES = 2 * 1024 * 1024
 MAX_OLDER_MODELS = 4
-"""Further requests for other models than the newest wait, because each is computed and stays in memory while sent."""
+"""Further requests for other models than the newest wait, because each is computed from its steps."""
 KEPT_TREES = 2
-"""All trainers ask for the newest state, but a slow one must not displace it."""
+"""The trees of this many newest states stay in memory. A request for an older one does not displace them."""
 
 GetNotices = Callable[[bytes], Sequence[TrainerNotice]]
 GetBest = Callable[[], BestModel | None]
@@ -76,19 +75,20 @@ class LedgerServicer:
         get_notices: GetNotices,
     ) -> None:
         self._genesis = genesis
+        self._encoded_genesis = encode(genesis)
         self._genesis_header = build_initial_state(genesis).head.header
 
         self._blocks = blocks
         self._states = states
         self._trees = SharedReads(self._read_tree)
-        self._kept_trees: deque[StateTree] = deque(maxlen=KEPT_TREES)  # ``_trees`` holds them only weakly
+        self._kept_trees: list[StateTree] = []  # ``_trees`` holds them only weakly
         self._models = SharedReads(models.get)
         self._steps = SharedSteps(steps)
-        self._older_models = asyncio.Semaphore(MAX_OLDER_MODELS)
+        self._older_models = FairQueue(MAX_OLDER_MODELS)
         self._certified = certified
 
         self._get_notices = get_notices
-        self._get_checkpoint = get_checkpoint
+        self._checkpoints = EncodedCheckpoints(get_checkpoint)
         self._get_best = get_best
         self._study = study
 
@@ -104,8 +104,9 @@ class LedgerServicer:
     @answering
     async def GetBlock(self, request: ledger_pb2.GetBlockRequest, context: grpc.aio.ServicerContext) -> None:
         """Stream a block with its body."""
-        block = await self._read_block(require_height(request.height))
-        await send_object(context, ledger_pb2.GetBlockResponse, await asyncio.to_thread(encode, block), "the block")
+        height = require_height(request.height)
+        data = await run_in_turn(lambda: encode(self._read_block(height)))
+        await send_object(context, ledger_pb2.GetBlockResponse, data, "the block")
 
     @answering
     async def ListBlocks(
@@ -121,13 +122,14 @@ class LedgerServicer:
 
         page = []
         size_bytes = 0
-        while height < stop_height and size_bytes < MAX_PAGE_BYTES:
-            block = await self._certified.get(height)
-            if block is None:
-                await self._refuse_gap(context, height)
-            page.append(block)
-            size_bytes += len(block)
-            height += 1
+        async with hold_memory(MAX_PAGE_BYTES):
+            while height < stop_height and size_bytes < MAX_PAGE_BYTES:
+                block = await self._certified.get(height)
+                if block is None:
+                    await self._refuse_gap(context, height)
+                page.append(block)
+                size_bytes += len(block)
+                height += 1
 
         next_height = height if height <= head_height else 0  # 0 tells the client that this is the last page
         return ledger_pb2.ListBlocksResponse(blocks=page, next_height=next_height)
@@ -158,11 +160,13 @@ class LedgerServicer:
             case _:
                 raise UsageError("The request names no model; send its digest or a height.")
 
-        # An older model must be computed and stays in memory while it is sent, so only a few are served at once.
+        # An older model must be computed, so only a few are at once. It stays in memory for this call alone.
         newest_header = await self._read_header(await self._certified.read_head())
-        concurrency_limit = contextlib.nullcontext() if digest == newest_header.model else self._older_models
-        async with concurrency_limit:
+        is_older = digest != newest_header.model
+        async with self._older_models.hold(get_client()) if is_older else contextlib.nullcontext():
             model = require_found(await self._models.get(digest), f"model {digest.hex()[:12]}")
+
+        async with hold_memory(model.nbytes) if is_older else contextlib.nullcontext():
             chunk_size = self._genesis.model.chunk_size
             contents = pieces_pb2.ModelContents(digest=digest, size=model.size, chunk_size=chunk_size)
             await send_model(context, ledger_pb2.GetModelResponse, model, contents, request.first_piece)
@@ -178,9 +182,9 @@ class LedgerServicer:
     ) -> ledger_pb2.GetProofResponse:
         """Answer with a block's decision on an update, and the proof that the block includes this decision."""
         update = require_digest("update's id", request.update)
-        block = await self._read_block(require_height(request.height))
+        height = require_height(request.height)
         proof = require_found(
-            await asyncio.to_thread(find_update_proof, block, update),
+            await run_in_turn(lambda: find_update_proof(self._read_block(height), update)),
             f"a decision of block {request.height} on update {update.hex()[:12]}",
         )
         return ledger_pb2.GetProofResponse(proof=encode(proof))
@@ -196,7 +200,7 @@ class LedgerServicer:
             case _:
                 raise UsageError("The request names no state; send its digest or a height.")
 
-        state = require_found(await asyncio.to_thread(self._states.get, digest), f"state {digest.hex()[:12]}")
+        state = require_found(await run_in_turn(lambda: self._states.get(digest)), f"state {digest.hex()[:12]}")
         await send_object(context, ledger_pb2.GetStateResponse, state, "the state")
 
     @answering
@@ -204,9 +208,7 @@ class LedgerServicer:
         """Stream what a state has about some keys, with the proof."""
         digest = require_digest("state's digest", request.digest)
         keys = [require_digest("key", key) for key in request.keys]
-        tree = require_found(await self._trees.get(digest), f"state {digest.hex()[:12]}")
-        proof = await asyncio.to_thread(lambda: encode(tree.prove(keys)))
-        await send_object(context, ledger_pb2.GetStateProofResponse, proof, "the proof")
+        await send_object(context, ledger_pb2.GetStateProofResponse, await self._prove(digest, keys), "the proof")
 
     @answering
     async def ListNotices(
@@ -221,19 +223,19 @@ class LedgerServicer:
     @answering
     async def GetGenesis(self, request: ledger_pb2.GetGenesisRequest, context: grpc.aio.ServicerContext) -> None:
         """Stream block 0."""
-        await send_object(context, ledger_pb2.GetGenesisResponse, encode(self._genesis), "the genesis")
+        await send_object(context, ledger_pb2.GetGenesisResponse, self._encoded_genesis, "the genesis")
 
     @answering
     async def GetCheckpoint(self, request: ledger_pb2.GetCheckpointRequest, context: grpc.aio.ServicerContext) -> None:
         """Stream the checkpoint from which to read the chain."""
-        await send_checkpoint(context, ledger_pb2.GetCheckpointResponse, self._get_checkpoint)
+        await self._checkpoints.send(context, ledger_pb2.GetCheckpointResponse)
 
     @answering
     async def GetBest(
         self, request: ledger_pb2.GetBestRequest, context: grpc.aio.ServicerContext
     ) -> ledger_pb2.GetBestResponse:
         """Return the blocks that name the best model."""
-        best = require_found(await asyncio.to_thread(self._get_best), "a best model yet")
+        best = require_found(await run_in_turn(self._get_best), "a best model yet")
         block = Block(best.block.header, best.block.certificate, EMPTY_BODY)
         child = Block(best.child.header, best.child.certificate, EMPTY_BODY)
         return ledger_pb2.GetBestResponse(block=encode(block), child=encode(child))
@@ -243,16 +245,20 @@ class LedgerServicer:
         """Stream the proof of the chain's study."""
         await send_object(context, ledger_pb2.GetStudyResponse, require_found(self._study, "a study"), "the study")
 
+    async def _prove(self, digest: bytes, keys: Sequence[bytes]) -> bytes:
+        """Return an encoded proof. The state's tree is released before the proof is sent."""
+        tree = require_found(await self._trees.get(digest), f"state {digest.hex()[:12]}")
+        if tree not in self._kept_trees:
+            by_height = sorted((*self._kept_trees, tree), key=lambda each: each.summary.core.height)
+            self._kept_trees = by_height[-KEPT_TREES:]
+        return await run_in_turn(lambda: encode(tree.prove(keys)))
+
     def _read_tree(self, digest: bytes) -> StateTree | None:
         state = self._states.get(digest)
-        if state is None:
-            return None
-        tree = StateTree(decode_state(state, digest))
-        self._kept_trees.append(tree)
-        return tree
+        return None if state is None else StateTree(decode_state(state, digest))
 
-    async def _read_block(self, height: int) -> Block:
-        return require_found(await asyncio.to_thread(self._blocks.get, height), f"block {height}")
+    def _read_block(self, height: int) -> Block:
+        return require_found(self._blocks.get(height), f"block {height}")
 
     async def _read_header(self, height: int) -> Header:
         if height == 0:
@@ -281,6 +287,7 @@ class LedgerServer(ServiceServer):
         get_best: Returns the headers that name the best model, or None.
         study: The content of the chain's ``study.json``, if it belongs to a study.
         get_notices: Returns the notices about the trainer with a key. It runs on the server's thread.
+        reports: Learns which clients fill the server.
     """
 
     def __init__(
@@ -298,8 +305,9 @@ class LedgerServer(ServiceServer):
         get_best: GetBest = lambda: None,
         study: bytes | None = None,
         get_notices: GetNotices = lambda _: (),
+        reports: PeerReports = NO_PEER_REPORTS,
     ) -> None:
-        super().__init__(LEDGER.full_name, tls, meter, tracer)
+        super().__init__(LEDGER.full_name, tls, meter, tracer, reports)
         self._blocks = blocks
         self._certified = CertifiedBlocks(blocks)
         self._build_servicer = partial(

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import threading
 from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
@@ -24,41 +26,104 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_TOO_SLOW = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
-"""The codes of a stream that did not end in time, and of one that did not start in time."""
-
 Call = Callable[[int], Iterable[Any]]
 """A function that starts a stream at the given piece or chunk."""
 
 
-class PieceDownload(ABC, Generic[T]):
-    """A partly downloaded model or step. It can be continued at the next piece, from any server."""
+class Download(ABC, Generic[T]):
+    """A partly downloaded value, which any server can continue.
 
-    def __init__(self, digest: bytes) -> None:
-        self._digest = digest
-        self._reset()
+    Attributes:
+        received_bytes: How much of it has arrived.
+    """
 
-    @property
-    def progress(self) -> int:
-        """How many pieces have arrived."""
-        return self._next_piece
+    received_bytes: int
 
+    @abstractmethod
     def run(self, call: Call) -> T:
-        """Download the missing pieces and return the whole. If ``call`` fails, the received pieces are kept.
+        """Request the missing parts once, and return the checked value. If ``call`` fails, the received ones are kept.
+
+        Raises:
+            DataError: If the answer is wrong.
+            grpc.RpcError: If the stream fails.
+        """
+
+
+class Downloads(Generic[T]):
+    """The downloads of one value, one for each server, so that a liar's parts spoil only its own. Thread-safe.
+
+    Only the download of a server that has become unreachable passes to another server.
+    """
+
+    def __init__(self, create: Callable[[], Download[T]]) -> None:
+        self._create = create
+        self._lock = threading.Lock()
+        self._by_address: dict[str, Download[T]] = {}
+        self._inherited: set[str] = set()  # the servers whose download has parts of another server
+        self._unreachable: set[str] = set()
+        self._earlier_bytes: Counter[str] = Counter()  # what a server has sent, minus what its download has
+
+    def count_bytes(self, address: str) -> int:
+        """Return how many bytes a server has sent."""
+        with self._lock:
+            return self._count_held(address) + self._earlier_bytes[address]
+
+    def run(self, address: str, call: Call) -> T:
+        """Download the missing parts from one server, and return the checked value.
 
         Raises:
             DataError: If the server's answer is wrong.
-            grpc.RpcError: If the stream fails.
+            grpc.RpcError: If its stream fails, or brings nothing before its deadline.
         """
-        is_resumed = self._next_piece > 0
-        try:
-            return self._run(call)
-        except DataError:
-            self._reset()
-            if not is_resumed:
-                raise
-            # the wrong pieces may be those of an earlier server, so start again with this one alone
-            return self._run(call)
+        while True:
+            download = self._take(address)
+            received_bytes = download.received_bytes
+            try:
+                return download.run(call)
+            except DataError:
+                with self._lock:
+                    self._replace(address, self._create())
+                if address not in self._inherited:
+                    raise
+                self._inherited.remove(address)  # the wrong parts may be the other server's, so begin again
+            except grpc.RpcError as error:
+                if error.code() is grpc.StatusCode.UNAVAILABLE:
+                    with self._lock:
+                        self._unreachable.add(address)
+                if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED or download.received_bytes == received_bytes:
+                    raise
+
+    def _take(self, address: str) -> Download[T]:
+        """Return a server's download. At its first request, it takes over that of an unreachable server."""
+        with self._lock:
+            self._unreachable.discard(address)
+            if address not in self._by_address:
+                donor = max(self._unreachable, key=self._count_held, default=None)
+                if donor is None or not self._count_held(donor):
+                    self._by_address[address] = self._create()
+                else:
+                    self._replace(address, self._by_address[donor])
+                    self._replace(donor, self._create())
+                    self._inherited.add(address)
+            return self._by_address[address]
+
+    def _count_held(self, address: str) -> int:
+        return self._by_address[address].received_bytes if address in self._by_address else 0
+
+    def _replace(self, address: str, download: Download[T]) -> None:
+        self._earlier_bytes[address] += self._count_held(address) - download.received_bytes
+        self._by_address[address] = download
+
+
+class PieceDownload(Download[T]):
+    """A partly downloaded model or step."""
+
+    def __init__(self, digest: bytes) -> None:
+        self.received_bytes = 0
+        self._digest = digest
+        self._contents: Any = None
+        self._data = memoryview(b"")
+        self._next_piece = 0
 
     @abstractmethod
     def _read_size(self, contents: Any) -> int:
@@ -68,16 +133,11 @@ class PieceDownload(ABC, Generic[T]):
     def _check(self, contents: Any, data: memoryview) -> T:
         """Return the value that the pieces encode, or raise DataError if it has another digest."""
 
-    def _reset(self) -> None:
-        self._contents: Any = None
-        self._data = memoryview(b"")
-        self._next_piece = 0
-
-    def _run(self, call: Call) -> T:
+    def run(self, call: Call) -> T:
         """Request the missing pieces once, and return the checked value. A stream first announces its contents."""
         if not self._is_complete():
-            for response in call(self._next_piece):
-                if response.WhichOneof("part") == "contents":
+            for index, response in enumerate(call(self._next_piece)):
+                if index == 0:
                     self._begin(response.contents)
                 else:
                     self._add_piece(response.piece)
@@ -102,15 +162,20 @@ class PieceDownload(ABC, Generic[T]):
             raise DataError(f"piece {self._next_piece} has {len(piece)} bytes instead of {len(room)}")
         room[:] = piece
         self._next_piece += 1
+        self.received_bytes += len(piece)
 
 
 class ModelDownload(PieceDownload["Vector"]):
-    """A partly downloaded model, a vector of shape (D,)."""
+    """A partly downloaded model, a vector of shape (D,) with at most ``max_bytes``."""
+
+    def __init__(self, digest: bytes, max_bytes: int) -> None:
+        super().__init__(digest)
+        self._max_bytes = max_bytes
 
     def _read_size(self, contents: pieces_pb2.ModelContents) -> int:
         num_chunks = -(-contents.size // contents.chunk_size) if contents.chunk_size else 0  # rounded up
         size_bytes = 4 * contents.size  # in float32
-        if contents.digest != self._digest or not 1 <= num_chunks <= MAX_CHUNKS or size_bytes > MAX_MODEL_BYTES:
+        if contents.digest != self._digest or not 1 <= num_chunks <= MAX_CHUNKS or size_bytes > self._max_bytes:
             raise DataError(f"a model of {contents.size} coordinates in {num_chunks} chunks is not the requested one")
         return size_bytes
 
@@ -140,54 +205,34 @@ class StepDownload(PieceDownload[bytes]):
         return step
 
 
-class PayloadDownload:
-    """A partly downloaded payload. It can be continued at the next chunk, from any server."""
+class PayloadDownload(Download[Payload]):
+    """A partly downloaded payload."""
 
     def __init__(self, update: bytes) -> None:
+        self.received_bytes = 0
         self._update = update
         self._header: UpdateHeader | None = None
         self._chunks: list[bytes] = []
-        self._size_bytes = 0
-
-    @property
-    def progress(self) -> int:
-        """How many chunks have arrived."""
-        return len(self._chunks)
 
     def run(self, call: Call) -> Payload:
-        """Download the missing chunks and return the payload. If ``call`` fails, the received chunks are kept.
-
-        Raises:
-            DataError: If the server's answer is wrong.
-            grpc.RpcError: If the stream fails.
-        """
-        is_resumed = bool(self._chunks)
-        try:
-            return self._run(call)
-        except DataError:
-            self._chunks = []
-            self._size_bytes = 0
-            if not is_resumed:
-                raise
-            # The wrong chunks may be those of an earlier server, so download all chunks from this one.
-            return self._run(call)
-
-    def _run(self, call: Call) -> Payload:
         """Request the missing chunks once, and return the payload after checking it against its signed header."""
-        if self._header is None or len(self._chunks) < self._header.num_chunks:
-            for response in call(len(self._chunks)):
-                if response.WhichOneof("part") == "header":
+        if not self._is_complete():
+            for index, response in enumerate(call(len(self._chunks))):
+                if index == 0:
                     self._header = self._check_header(response.header)
                 else:
                     self._add_chunk(response.chunk)
 
         header = self._header
         chunks = tuple(self._chunks)
-        if header is None or (len(chunks), self._size_bytes) != (header.num_chunks, header.size_bytes):
+        if header is None or (len(chunks), self.received_bytes) != (header.num_chunks, header.size_bytes):
             raise DataError(f"the stream ends after {len(chunks)} chunks")
         if payload_root(chunks) != header.payload_root:
             raise DataError("the chunks do not hash to the root that the trainer signed")
         return Payload(header, chunks)
+
+    def _is_complete(self) -> bool:
+        return self._header is not None and len(self._chunks) >= self._header.num_chunks
 
     def _check_header(self, data: bytes) -> UpdateHeader:
         header = decode_answer(UpdateHeader, data)
@@ -198,10 +243,10 @@ class PayloadDownload:
         return header
 
     def _add_chunk(self, chunk: bytes) -> None:
-        self._size_bytes += len(chunk)
+        self.received_bytes += len(chunk)
         self._chunks.append(chunk)
         header = self._header
-        if header is None or self._size_bytes > header.size_bytes or len(self._chunks) > header.num_chunks:
+        if header is None or self.received_bytes > header.size_bytes or len(self._chunks) > header.num_chunks:
             raise DataError("there are more chunks than the header says")
 
 
@@ -235,7 +280,7 @@ def download_object(start: Callable[..., Iterable[Any]], timeout_s: float, max_b
             return read_pieces(count(start(timeout=timeout_s)), max_bytes)
         except grpc.RpcError as error:
             has_progress = max(pieces_per_attempt[-2:]) > max(pieces_per_attempt[:-2], default=0)
-            if error.code() not in _TOO_SLOW or not has_progress:
+            if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED or not has_progress:
                 raise
         timeout_s *= 2
 
@@ -246,17 +291,20 @@ def read_pieces(responses: Iterable[Any], max_bytes: int = MAX_OBJECT_BYTES) -> 
     Raises:
         DataError: If their size is above ``max_bytes``, or not as announced.
     """
-    size_bytes = -1  # until the stream announces its size; any piece before that is then too much
+    parts = iter(responses)
+    first = next(parts, None)
+    if first is None or first.WhichOneof("part") != "contents":
+        raise DataError("the stream does not announce its size")
+    size_bytes = first.contents.size_bytes
+    if size_bytes > max_bytes:
+        raise DataError(f"{size_bytes} bytes are above the {max_bytes} that are accepted")
+
+    # Only whole pieces count, because a server could send tiny ones for ever.
     data = bytearray()
-    for response in responses:
-        if response.WhichOneof("part") == "contents":
-            size_bytes = response.contents.size_bytes
-            if size_bytes > max_bytes:
-                raise DataError(f"{size_bytes} bytes are above the {max_bytes} that are accepted")
-        else:
-            data += response.piece
-            if len(data) > size_bytes:
-                raise DataError("the stream has more bytes than announced")
+    for response in parts:
+        if len(data) == size_bytes or len(response.piece) != min(PIECE_BYTES, size_bytes - len(data)):
+            raise DataError("the stream has other pieces than announced")
+        data += response.piece
 
     if len(data) != size_bytes:
         raise DataError(f"the stream ends after {len(data)} bytes")

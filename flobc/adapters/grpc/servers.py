@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import threading
+import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
@@ -15,32 +17,35 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
 from flobc.adapters.grpc.connections import TlsFiles, TlsSettings
-from flobc.adapters.grpc.interceptors import TelemetryInterceptor
+from flobc.adapters.grpc.fair_shares import MAX_CALLS, MAX_HELD_BYTES, STORE_THREADS, Client, FairLimit, Shares
+from flobc.adapters.grpc.interceptors import AdmissionInterceptor, TelemetryInterceptor
 from flobc.adapters.grpc.servicers import BlobServicer, GetCheckpoint
 from flobc.adapters.grpc.streaming import SERVER_OPTIONS
 from flobc.adapters.grpc.stubs import BLOBS, add_service
 from flobc.errors import UsageError
 from flobc.ports.stores import PayloadStore, Readable
-from flobc.ports.telemetry import NO_TRACES, SILENCE, Meter, Tracer
+from flobc.ports.telemetry import NO_PEER_REPORTS, NO_TRACES, SILENCE, Meter, PeerReports, Tracer
 from flobc.protocol.genesis import Genesis
 
 if TYPE_CHECKING:
     from flobc.learning.task_api.task import Vector
 
-MAX_CALLS = 4_096
-"""Limit for simultaneous calls, including streams to followers. Further calls fail with RESOURCE_EXHAUSTED."""
-STORE_THREADS = 8
-"""Number of threads that read from stores. If a store does not respond, it blocks only these threads."""
 STORE_WAIT_S = 5.0
 """How long ``stop`` waits for running calls to a store."""
+_REPORT_AGAIN_S = 10.0
+"""At most one client is named in this time, so that a flood of calls does not become a flood of warnings."""
+
+logger = logging.getLogger(__name__)
 
 
 class ServiceServer:
     """Base class of the servers. A subclass adds the service itself."""
 
     def __init__(
-        self, service: str, tls: TlsSettings | None, meter: Meter = SILENCE, tracer: Tracer = NO_TRACES
+        self, service: str, tls: TlsSettings | None, meter: Meter, tracer: Tracer, reports: PeerReports
     ) -> None:
+        self._reports = reports
+        self._next_report_s = 0.0
         self._meter = meter
         self._tracer = tracer
         self._service = service
@@ -106,14 +111,15 @@ class ServiceServer:
     async def _serve(self, address: str, bound: Future[str]) -> None:
         """Start the gRPC server, report its actual address to ``start`` through ``bound``, and wait until it stops."""
         loop = asyncio.get_running_loop()
-        loop.set_default_executor(ThreadPoolExecutor(STORE_THREADS, f"grpc-{self._service}-store"))
+        # The calls share ``STORE_THREADS``. One more is for the work in the background.
+        loop.set_default_executor(ThreadPoolExecutor(STORE_THREADS + 1, f"grpc-{self._service}-store"))
         self._stopped = asyncio.Event()
         self._health = health.aio.HealthServicer()
 
-        telemetry = TelemetryInterceptor(self._service, self._meter, self._tracer)
-        self._server = grpc.aio.server(
-            interceptors=(telemetry,), options=SERVER_OPTIONS, maximum_concurrent_rpcs=MAX_CALLS
-        )
+        # gRPC's own limit for calls is not set, because it would refuse the newest call, whoever has the others.
+        shares = Shares(FairLimit(MAX_CALLS, self._report_limited), FairLimit(MAX_HELD_BYTES, self._report_limited))
+        interceptors = (AdmissionInterceptor(shares), TelemetryInterceptor(self._service, self._meter, self._tracer))
+        self._server = grpc.aio.server(interceptors=interceptors, options=SERVER_OPTIONS)
         self._add_all(self._server)
         port = self._bind(self._server, address)
 
@@ -127,6 +133,12 @@ class ServiceServer:
         background_task.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await background_task
+
+    def _report_limited(self, client: Client) -> None:
+        if time.monotonic() >= self._next_report_s:
+            self._next_report_s = time.monotonic() + _REPORT_AGAIN_S
+            logger.warning("This server is full, so it ends calls of the client %s, which has the most.", client)
+            self._reports.on_client_limited(str(client))
 
     def _add_all(self, server: grpc.aio.Server) -> None:
         self._add_to(server)
@@ -175,6 +187,7 @@ class BlobServer(ServiceServer):
         get_checkpoint: Returns the validator's newest checkpoint, or None.
         steps: The encoded steps by digest, or None if the chain has none.
         may_read: Decides on a request for a model, given its digest and credential. It runs on the server's thread.
+        reports: Learns which clients fill the server.
     """
 
     def __init__(
@@ -189,8 +202,9 @@ class BlobServer(ServiceServer):
         *,
         steps: Readable[bytes] | None = None,
         may_read: Callable[[bytes, bytes], bool] = lambda _digest, _credential: True,
+        reports: PeerReports = NO_PEER_REPORTS,
     ) -> None:
-        super().__init__(BLOBS.full_name, tls, meter, tracer)
+        super().__init__(BLOBS.full_name, tls, meter, tracer, reports)
         # Each start has a new event loop, and so needs a new servicer.
         self._build_servicer = partial(BlobServicer, genesis, payloads, models, steps, get_checkpoint, may_read)
 

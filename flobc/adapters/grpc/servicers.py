@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
+import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 import grpc
 
+from flobc.adapters.grpc.fair_shares import hold_memory, run_in_turn
 from flobc.adapters.grpc.generated import blobs_pb2, pieces_pb2
 from flobc.adapters.grpc.streaming import (
     MAX_CHUNK_BYTES,
@@ -35,12 +36,26 @@ if TYPE_CHECKING:
 GetCheckpoint = Callable[[], Checkpoint | None]
 
 
-async def send_checkpoint(
-    context: grpc.aio.ServicerContext, response: Callable[..., Any], get_checkpoint: GetCheckpoint
-) -> None:
-    """Answer a call with the newest checkpoint."""
-    checkpoint = require_found(await asyncio.to_thread(get_checkpoint), "a checkpoint yet")
-    await send_object(context, response, await asyncio.to_thread(encode, checkpoint), "the checkpoint")
+class EncodedCheckpoints:
+    """Answers calls with the newest checkpoint. Each one is encoded once, because that takes long for a large chain."""
+
+    def __init__(self, get_checkpoint: GetCheckpoint) -> None:
+        self._get_checkpoint = get_checkpoint
+        self._lock = threading.Lock()
+        self._checkpoint: Checkpoint | None = None
+        self._data = b""
+
+    async def send(self, context: grpc.aio.ServicerContext, response: Callable[..., Any]) -> None:
+        """Stream the newest checkpoint in messages of the class ``response``."""
+        await send_object(context, response, await run_in_turn(self._read), "the checkpoint")
+
+    def _read(self) -> bytes:
+        checkpoint = require_found(self._get_checkpoint(), "a checkpoint yet")
+        with self._lock:
+            if checkpoint != self._checkpoint:
+                self._data = encode(checkpoint)
+                self._checkpoint = checkpoint
+            return self._data
 
 
 class BlobServicer:
@@ -59,7 +74,7 @@ class BlobServicer:
         may_read: Callable[[bytes, bytes], bool],
     ) -> None:
         self._genesis = genesis
-        self._get_checkpoint = get_checkpoint
+        self._checkpoints = EncodedCheckpoints(get_checkpoint)
         self._may_read = may_read
         self._payloads = SharedReads(payloads.get)
         self._models = SharedReads(models.get)
@@ -75,9 +90,10 @@ class BlobServicer:
             await refuse(context, grpc.StatusCode.RESOURCE_EXHAUSTED, message)
         require_first(request.first_chunk, len(payload.chunks), "chunk")
 
-        await send(context, blobs_pb2.GetPayloadResponse(header=encode(payload.header)))
-        for chunk in payload.chunks[request.first_chunk :]:
-            await send(context, blobs_pb2.GetPayloadResponse(chunk=chunk))
+        async with hold_memory(payload.header.size_bytes):
+            await send(context, blobs_pb2.GetPayloadResponse(header=encode(payload.header)))
+            for chunk in payload.chunks[request.first_chunk :]:
+                await send(context, blobs_pb2.GetPayloadResponse(chunk=chunk))
 
     @answering
     async def GetModel(self, request: blobs_pb2.BlobsGetModelRequest, context: grpc.aio.ServicerContext) -> None:
@@ -102,4 +118,4 @@ class BlobServicer:
         self, request: blobs_pb2.BlobsGetCheckpointRequest, context: grpc.aio.ServicerContext
     ) -> None:
         """Stream a recent checkpoint."""
-        await send_checkpoint(context, blobs_pb2.BlobsGetCheckpointResponse, self._get_checkpoint)
+        await self._checkpoints.send(context, blobs_pb2.BlobsGetCheckpointResponse)

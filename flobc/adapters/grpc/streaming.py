@@ -15,6 +15,7 @@ from weakref import WeakValueDictionary
 import grpc
 import numpy as np
 
+from flobc.adapters.grpc.fair_shares import ShareExceeded, hold_memory, run_in_turn, start_in_turn
 from flobc.adapters.grpc.generated import pieces_pb2
 from flobc.errors import DataError, FlobcError, NotFoundError, RemoteProtocolError, TransientError, UsageError
 from flobc.ports.stores import MAX_MODEL_BYTES, BlockStore, Readable
@@ -119,6 +120,8 @@ def answering(answer: Callable[[Any, Any, Any], Awaitable[V]]) -> Callable[[Any,
     async def wrapped(service: Any, request: Any, context: grpc.aio.ServicerContext) -> V:
         try:
             return await answer(service, request, context)
+        except ShareExceeded:  # the interceptor that has admitted the call ends it
+            raise
         except ReaderStalled as error:
             # Sending the status may block too. Clear the frames first, so that the large object is freed.
             traceback.clear_frames(error.__traceback__)
@@ -188,8 +191,9 @@ async def send(context: grpc.aio.ServicerContext, message: Any) -> None:
 async def send_object(context: grpc.aio.ServicerContext, response: Callable[..., Any], data: bytes, what: str) -> None:
     """Stream canonical bytes: first their size, then the pieces."""
     await _require_size(context, len(data), MAX_OBJECT_BYTES, what)
-    await send(context, response(contents=pieces_pb2.Contents(size_bytes=len(data))))
-    await _send_pieces(context, response, memoryview(data), first=0)
+    async with hold_memory(len(data)):
+        await send(context, response(contents=pieces_pb2.Contents(size_bytes=len(data))))
+        await _send_pieces(context, response, memoryview(data), first=0)
 
 
 async def send_model(
@@ -254,7 +258,7 @@ class SharedReads(Generic[V]):
     def __init__(self, read: Callable[[bytes], V | None]) -> None:
         self._read = read
         self._values: WeakValueDictionary[bytes, V] = WeakValueDictionary()
-        self._reads: dict[bytes, asyncio.Task[V | None]] = {}
+        self._reads: dict[bytes, asyncio.Future[V | None]] = {}
 
     async def get(self, digest: bytes) -> V | None:
         """Return the value, or None. Errors of the store reach every reader that waits."""
@@ -262,16 +266,20 @@ class SharedReads(Generic[V]):
         if value is not None:
             return value
 
-        read_task = self._reads.get(digest)
-        if read_task is None:
-            read_task = asyncio.create_task(asyncio.to_thread(self._read, digest))
-            self._reads[digest] = read_task
-            read_task.add_done_callback(lambda _: self._reads.pop(digest))
+        def read() -> V | None:
+            value = self._values.get(digest)  # another call may have read it while this one waited for its turn
+            return self._read(digest) if value is None else value
 
-        value = await asyncio.shield(read_task)  # a client that disconnects must not cancel the read of the others
-        if value is not None:
+        read_task = await start_in_turn(read, lambda: self._reads.get(digest))
+        if digest not in self._reads:
+            self._reads[digest] = read_task
+            read_task.add_done_callback(lambda done: self._finish(digest, done))
+        return await asyncio.shield(read_task)  # a client that disconnects must not cancel the read of the others
+
+    def _finish(self, digest: bytes, done: asyncio.Future[V | None]) -> None:
+        del self._reads[digest]
+        if not done.cancelled() and done.exception() is None and (value := done.result()) is not None:
             self._values[digest] = value
-        return value
 
 
 class SharedSteps:
@@ -303,7 +311,7 @@ class CertifiedBlocks:
 
     def __init__(self, blocks: BlockStore) -> None:
         self._blocks = blocks
-        self._encoded: dict[int, asyncio.Task[bytes | None]] = {}
+        self._encoded: dict[int, asyncio.Future[bytes | None]] = {}
         self._head = 0
         self._outage: TransientError | None = None
         self._stopped = False
@@ -362,13 +370,12 @@ class CertifiedBlocks:
 
     async def read_head(self) -> int:
         """Return the height of the store's newest block."""
-        return await asyncio.to_thread(lambda: self._blocks.height)
+        return await run_in_turn(lambda: self._blocks.height)
 
     async def get(self, height: int) -> bytes | None:
         """Return the encoded header and certificate at this height, or None. Errors of the store pass through."""
-        read_task = self._encoded.get(height)
-        if read_task is None:
-            read_task = asyncio.create_task(asyncio.to_thread(self._read, height))
+        read_task = await start_in_turn(lambda: self._read(height), lambda: self._encoded.get(height))
+        if height not in self._encoded:
             self._encoded[height] = read_task
             read_task.add_done_callback(lambda done: self._evict(height, done))
         return await asyncio.shield(read_task)
@@ -379,7 +386,7 @@ class CertifiedBlocks:
             raise DataError(f"The store returned block {block.height} instead of block {height}; rebuild the store.")
         return None if block is None else encode_certified(block)
 
-    def _evict(self, height: int, done: asyncio.Task[bytes | None]) -> None:
+    def _evict(self, height: int, done: asyncio.Future[bytes | None]) -> None:
         """Remove a read that gave no block from the cache, and then the oldest reads above the limit."""
         if done.cancelled() or done.exception() is not None or done.result() is None:
             self._encoded.pop(height, None)

@@ -12,7 +12,6 @@ import grpc
 from google.protobuf.message_factory import GetMessageClass
 
 from flobc.adapters.grpc.generated import blobs_pb2, ledger_pb2
-from flobc.adapters.grpc.interceptors import Answer
 
 LEDGER = ledger_pb2.DESCRIPTOR.services_by_name["Ledger"]
 BLOBS = blobs_pb2.DESCRIPTOR.services_by_name["Blobs"]
@@ -55,21 +54,11 @@ def add_service(service: Any, servicer: object, server: grpc.aio.Server) -> None
         answer = getattr(servicer, method.name)
         read = GetMessageClass(method.input_type).FromString
         if method.server_streaming:
-            handlers[method.name] = grpc.unary_stream_rpc_method_handler(_start_at_once(answer), read, _serialise)
+            handlers[method.name] = grpc.unary_stream_rpc_method_handler(answer, read, _serialise)
         else:
             handlers[method.name] = grpc.unary_unary_rpc_method_handler(answer, read, _serialise)
 
     server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(service.full_name, handlers),))
-
-
-def _start_at_once(answer: Answer) -> Answer:
-    """Return a stream's handler that first sends its initial metadata, so that clients can tell slow from frozen."""
-
-    async def start(request: Any, context: grpc.aio.ServicerContext) -> None:
-        await context.send_initial_metadata(())
-        await answer(request, context)
-
-    return start
 
 
 def _serialise(response: Any) -> Any:

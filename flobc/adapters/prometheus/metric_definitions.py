@@ -218,6 +218,11 @@ GRPC = (
         _ANSWER_S,
     ),
     Metric("flobc_grpc_requests_open", "Running calls.", ("method",)),
+    Metric(
+        "flobc_grpc_servers_left_total",
+        "Minutes in which this service left a ledger or validator for another one, by its address and the reason.",
+        ("server", "fault"),
+    ),
 )
 KAFKA = (
     Metric("flobc_kafka_lag_records", "Records of a topic that this service has not read yet.", ("topic",)),

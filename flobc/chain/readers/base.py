@@ -6,7 +6,7 @@ import itertools
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -146,6 +146,10 @@ class ChainReader(ABC):
     def study_proof(self) -> bytes | None:
         """The unchecked content of ``study.json``, or None. ``flobc.study_proof.chain_study`` checks and reads it."""
         return None
+
+    def choose_study_proof(self, check: Callable[[bytes], object]) -> bytes | None:
+        """Return ``study_proof``. If servers have different ones, first drop those for which ``check`` raises."""
+        return self.study_proof
 
     @abstractmethod
     def _open_again(self) -> ChainReader:

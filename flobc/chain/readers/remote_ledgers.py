@@ -15,10 +15,11 @@ from flobc.chain.local_system_directory import find_model, find_payload, load_pl
 from flobc.chain.readers.base import ChainReader, SeenBlock
 from flobc.chain.readers.kafka_log_and_payloads import TopicPayloads, read_topic
 from flobc.chain.run_directory import load_genesis, require_usable
-from flobc.errors import DataError, RemoteProtocolError, TransientError, UsageError, VerificationError
+from flobc.errors import DataError, RemoteProtocolError, TransientError, UsageError
 from flobc.learning.task_api.task import Vector
 from flobc.ports.ledger_client import LedgerPeer, find_reconfiguration
 from flobc.ports.stores import Payload
+from flobc.ports.telemetry import NO_PEER_REPORTS, PeerReports
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import Block, CertifiedHeader
@@ -75,6 +76,8 @@ class LedgerReader(ChainReader):
             if genesis is None and isinstance(self._ledger, LedgerClient):
                 genesis = self._ledger.get_genesis()
             super().__init__(name, require_usable(genesis, name), height=0)
+            self._ledger.pin_genesis(self.genesis)
+            self._page_client.pin_genesis(self.genesis)
             if pages is None:
                 self.height = self.read_height()
                 self.checkpoint = self._ledger.get_checkpoint()
@@ -132,8 +135,19 @@ class LedgerReader(ChainReader):
         """The encoded proof of the chain's study, or None."""
         return self._ledger.get_study()
 
+    def choose_study_proof(self, check: Callable[[bytes], object]) -> bytes | None:
+        """Return ``study_proof``, after replacing it with that of a ledger for which ``check`` raises no DataError."""
+        if self.study_proof is not None and len(self._addresses) > 1:
+            self.study_proof = self._ledger.get_study(check)
+        return self.study_proof
+
+    @property
+    def _genesis_for_reopening(self) -> Genesis | None:
+        """The genesis, unless an only ledger is asked for its own, which shows that another chain has replaced it."""
+        return self.genesis if len(self._addresses) > 1 else None
+
     def _open_again(self) -> ChainReader:
-        return LedgerReader(self._addresses, self._tls)
+        return LedgerReader(self._addresses, self._tls, self._genesis_for_reopening)
 
     # The methods below ask the ledgers directly, which is cheaper than a new reader for each call.
 
@@ -147,16 +161,12 @@ class LedgerReader(ChainReader):
         return 0 if head is None else head.height
 
     def read_first(self) -> int:
-        """Ask the ledger for the height of its oldest block. If its checkpoint is invalid, distrust it and raise."""
+        """Ask the ledgers for the height of their oldest block. An invalid checkpoint raises VerificationError."""
         checkpoint = self._ledger.get_checkpoint()
         if checkpoint is None:
             return 1
 
-        try:
-            resume(self.genesis, checkpoint)  # only to check the checkpoint
-        except VerificationError:
-            self._ledger.distrust()
-            raise
+        resume(self.genesis, checkpoint)  # only to check the checkpoint
         return checkpoint.height
 
     def read_block(self, height: int) -> Block | None:
@@ -234,6 +244,7 @@ def watch_ledgers(
     tls: TlsSettings | None = None,
     genesis: Genesis | None = None,
     timeouts: Timeouts = FOLLOWING,
+    reports: PeerReports = NO_PEER_REPORTS,
 ) -> LedgerReader:
     """Return a reader for a long-running viewer, which reports an outage instead of waiting for its end.
 
@@ -244,14 +255,15 @@ def watch_ledgers(
         tls: The files for mutual TLS, or None for plain connections.
         genesis: The trusted genesis. If it is given, no ledger has to answer yet.
         timeouts: How long the calls of ``follow`` wait and retry.
+        reports: Learns which ledgers were left, and why.
 
     Raises:
         TransientError: The genesis is not given, and no ledger answers.
         DataError: The genesis is invalid.
         UsageError: A TLS file cannot be read.
     """
-    ledger = LedgerClient(addresses, tls, timeouts)
-    return LedgerReader(addresses, tls, genesis, ledger, pages=LedgerClient(addresses, tls, ASKING))
+    ledger = LedgerClient(addresses, tls, timeouts, reports)
+    return LedgerReader(addresses, tls, genesis, ledger, pages=LedgerClient(addresses, tls, ASKING, reports))
 
 
 class KafkaLogReader(ChainReader):
@@ -399,7 +411,7 @@ class RemoteReader(LedgerReader):
         self._log_id: bytes | None = None
 
     def _open_again(self) -> ChainReader:
-        return RemoteReader(self._addresses, self._tls, self._kafka)
+        return RemoteReader(self._addresses, self._tls, self._kafka, self._genesis_for_reopening)
 
     def _open_log(self) -> KafkaTopic:
         return KafkaTopic(self._kafka, get_topic_names(self.genesis).log)

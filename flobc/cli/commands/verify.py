@@ -241,15 +241,17 @@ def _list_sites(study: StartedStudy | None, path: Path | None) -> tuple[SiteNode
 
 def _find_study(reader: ChainReader, federation: bytes | None) -> StartedStudy | None:
     """Return the study that a chain proves, or None if it has none. With a pinned ``federation``, it must have one."""
-    if reader.study_proof is None:
-        if federation is not None:
-            raise VerificationError(
-                0, "STUDY-11", f"{reader.name} has no study.json, so nothing ties this chain to a federation."
-            )
-        return None
-    from flobc.study_proof.stored_study import find_study  # noqa: PLC0415
+    study = None
+    if reader.study_proof is not None:
+        from flobc.study_proof.stored_study import find_study  # noqa: PLC0415
 
-    return find_study(reader, federation)
+        study = find_study(reader, federation)
+
+    if study is None and federation is not None:
+        raise VerificationError(
+            0, "STUDY-11", f"{reader.name} has no study.json, so nothing ties this chain to a federation."
+        )
+    return study
 
 
 def _check_study(study: StartedStudy | None, reader: ChainReader) -> list[str]:

@@ -34,7 +34,8 @@ def run_explorer(settings: ExplorerSettings, loop: EventLoop) -> None:
     annotations = _build_annotations(chain, settings)
 
     # Follow the ledgers. The genesis is trusted, because it comes from the operator and not from a ledger.
-    reader = watch_ledgers(split_addresses(settings.ledgers), settings.build_tls(), chain.genesis)
+    addresses = split_addresses(settings.ledgers)
+    reader = watch_ledgers(addresses, settings.build_tls(), chain.genesis, reports=loop.connections)
     explorer = Explorer(reader, is_trusted=True, directory=settings.data, meter=loop.metrics, annotations=annotations)
     server = WebServer(explorer, certificate_and_key)
 

@@ -92,7 +92,8 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
 
     with ExitStack() as cleanup:
         # Models and their steps are fetched from the validators.
-        validator_client = BlobClient(find_validator_addresses(settings.validators), settings.build_tls())
+        validators = find_validator_addresses(settings.validators)
+        validator_client = BlobClient(validators, settings.build_tls(), genesis=genesis, reports=loop.connections)
         cleanup.callback(validator_client.close)
         models = ModelHistory(genesis, stores, validator_client, on_fetch=build_fetch_counter(loop.metrics))
 
@@ -113,7 +114,7 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
         cleanup.callback(log.close, STOP_S)
 
         # Find out where to continue in the log. The pruner knows this, because it keeps the checkpoints in Redis.
-        pruner = Pruner(genesis, stores, log, partial(_ask_for_checkpoint, validator_client), settings.keep_blocks)
+        pruner = Pruner(genesis, stores, log, validator_client.get_checkpoint, settings.keep_blocks)
         start = loop.wait_for_result(what="The log", attempt=pruner.find_start)
         if start is None:
             return  # the loop was stopped while the service waited for the log
@@ -168,6 +169,7 @@ def _build_server(
         get_best=stores.index.get_best,
         study=chain.proof,
         get_notices=notices.get,
+        reports=loop.connections,
     )
     server.set_serving(False)
     return server
@@ -182,12 +184,6 @@ def _check_redis(redis: RedisClient, loop: EventLoop) -> None:
     loop.metrics.set("flobc_redis_up", 0)  # Redis's own statistics are read only after the start
     check_server(redis)
     loop.metrics.set("flobc_redis_up", 1)
-
-
-def _ask_for_checkpoint(validators: BlobClient) -> Checkpoint | None:
-    checkpoint = validators.get_checkpoint()
-    validators.distrust()  # ask another validator next time, because this one may lie
-    return checkpoint
 
 
 def _watch_stores(disk_monitor: DiskUsageMonitor, redis: RedisClient, kafka: KafkaSettings, loop: EventLoop) -> None:

@@ -105,7 +105,7 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer | 
         cleanup.enter_context(lock_data_directory(settings.data, loop))
 
         # Connect to the ledgers, from which blocks and models come.
-        ledger = LedgerClient(split_addresses(settings.ledgers), settings.build_tls())
+        ledger = LedgerClient(split_addresses(settings.ledgers), settings.build_tls(), reports=loop.connections)
         cleanup.callback(ledger.close)
         follower = LightFollower(genesis, ledger, loop.scheduler, list_keys_to_follow(chain, trainer_setup.specs))
         saved_model = SavedModelFiles(settings.data / "model")

@@ -172,7 +172,7 @@ def _build_engine(task: Task, genesis: Genesis, settings: ValidatorSettings) -> 
     client = None
     if peers:
         sign = functools.partial(build_credential, load_key_file(settings.key), get_chain_id(genesis))
-        client = BlobClient(peers, settings.build_tls(), sign=sign)
+        client = BlobClient(peers, settings.build_tls(), sign=sign, genesis=genesis)
 
     payloads = FilePayloads(settings.data / "payloads", fsync=False)
     return LearningEngine(

@@ -17,7 +17,6 @@ Theory of operation:
 from __future__ import annotations
 
 import logging
-import random
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, replace
@@ -208,6 +207,7 @@ def _build_server(
         get_checkpoint=snapshots.get_checkpoint,
         steps=stores.steps,
         may_read=access.may_read,
+        reports=loop.connections,
     )
     server.set_serving(False)
     return server
@@ -233,8 +233,7 @@ def _find_start_position(
     def ask_for_checkpoint() -> Checkpoint | None:
         if not addresses:
             return None
-        random.shuffle(addresses)  # the first address may be this validator's own, or that of a validator that lies
-        with closing(BlobClient(addresses, settings.build_tls())) as client:
+        with closing(BlobClient(addresses, settings.build_tls(), genesis=genesis, reports=loop.connections)) as client:
             return client.get_checkpoint()
 
     find_start = partial(find_validator_start, genesis, topics, snapshot, ask_for_checkpoint, identity.public_key)

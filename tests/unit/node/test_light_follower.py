@@ -361,35 +361,6 @@ def test_no_model_comes_with_another_digest() -> None:
         MemoryLedgerPeer(CHAIN.genesis, *build_stores(), models).get_model(digest("another"))
 
 
-class Replicas(Ledger):
-    """A liar that names a height it cannot show, and behind it an honest ledger."""
-
-    def __init__(self) -> None:
-        super().__init__([], [])
-        self.asked_liar = 0
-        self.is_trusted = True
-
-    def get_head(self) -> Block | None:
-        head = CHAIN.blocks[-1]
-        if not self.is_trusted:
-            return head
-        self.asked_liar += 1
-        return dataclasses.replace(head, header=dataclasses.replace(head.header, height=10**9))
-
-    def distrust(self) -> None:
-        self.is_trusted = False
-
-
-def test_a_ledger_that_names_a_height_it_cannot_show_is_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flobc.node.light_follower.RETRY_S", 0.01)
-    replicas = Replicas()
-    trainer = Trainer(replicas)
-    trainer.live(blocks=1)
-    assert replicas.asked_liar == 1
-    trainer.require_truth(since=ROUNDS)
-    assert trainer.follower.caught_up
-
-
 class Grown(Ledger):
     """A ledger that has blocks already; ``heads`` change its first answers about the newest one."""
 

@@ -110,5 +110,5 @@ def open_source(
         raise UsageError(
             "--validator-addresses is missing; Kafka stores no models, so name validators that serve them."
         )
-    peers = BlobClient(split_addresses(validators), find_tls())
+    peers = BlobClient(split_addresses(validators), find_tls(), genesis=genesis)
     return open_kafka_log(find_kafka(kafka, "rebuild"), genesis, peers.get_model, peers.get_checkpoint)

@@ -1,0 +1,260 @@
+"""Share a server's calls, memory and threads among its clients, so that none can take those of another (CHAIN-59).
+
+Theory of operation: a fixed limit for each client would not do, because a thousand honest trainers can share one
+certificate or one proxy. So a client may use all that is free, and loses it first when another one needs it. Clients
+form a tree of three levels: certificate, host and connection. At each level, siblings count as equals. So more
+connections gain a host nothing against other hosts, and more hosts gain a certificate nothing against other ones.
+
+All objects here belong to one server's event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple, TypeVar
+
+from flobc.errors import TransientError
+
+V = TypeVar("V")
+
+MAX_CALLS = 4_096
+"""Limit for simultaneous calls, including streams to followers."""
+MAX_HELD_BYTES = 1 << 30
+"""Limit for the answers that are in memory for single calls. This is four of the largest blocks or states."""
+STORE_THREADS = 8
+"""Number of threads that read from stores. If a store does not respond, it blocks only these threads."""
+
+
+class Client(NamedTuple):
+    """Where a call comes from. Without TLS, the ``certificate`` is an empty text."""
+
+    certificate: str
+    host: str
+    port: str
+
+    def __str__(self) -> str:
+        return f"{self.certificate} at {self.host}" if self.certificate else f"at {self.host}"
+
+
+class ShareExceeded(TransientError):
+    """The server is full, and this call's client has the largest share."""
+
+    def __init__(self) -> None:
+        super().__init__("This server is full, and your client has the largest share; retry or use another one.", 1.0)
+
+
+class FairLimit:
+    """Limits the sum of what calls hold. At the limit, the client that holds the most loses its newest call.
+
+    Args:
+        capacity: The limit. The last call that is admitted may exceed it, so that large answers have a chance too.
+        on_limited: Called with each client that has lost a call.
+    """
+
+    def __init__(self, capacity: int, on_limited: Callable[[Client], None]) -> None:
+        self._capacity = capacity
+        self._on_limited = on_limited
+        # A group is the beginning of a ``Client``. The empty one stands for all clients.
+        self._loads: Counter[tuple[str, ...]] = Counter()
+        self._subgroups: dict[tuple[str, ...], dict[tuple[str, ...], None]] = defaultdict(dict)
+        self._held: dict[Client, dict[asyncio.Timeout, int]] = defaultdict(dict)
+
+    @contextlib.asynccontextmanager
+    async def hold(self, client: Client, amount: int) -> AsyncIterator[None]:
+        """Context manager: hold this much for a client.
+
+        Raises:
+            ShareExceeded: At once or at any later ``await``, if the limit is reached and this client holds the most.
+        """
+        while self._loads[()] >= self._capacity:
+            self._make_room(client)
+
+        try:
+            async with asyncio.timeout(None) as scope:  # another call ends this one by giving it a deadline
+                self._held[client][scope] = amount
+                self._add_load(client, amount)
+                try:
+                    yield
+                finally:
+                    self._release(client, scope)
+        except TimeoutError as error:
+            if not scope.expired():
+                raise
+            raise ShareExceeded from error
+
+    def _make_room(self, client: Client) -> None:
+        """End the newest call of the client that holds the most, or raise ShareExceeded if that is this client."""
+        group: tuple[str, ...] = ()
+        for depth in range(1, len(client) + 1):
+            is_own = group == client[: depth - 1]
+            group = max(self._subgroups[group], key=self._loads.__getitem__)
+            # With a lead of only one call, two clients would take it from each other for ever.
+            if is_own and self._loads[group] <= self._loads[client[:depth]] + 1:
+                group = client[:depth]
+                if not self._loads[group]:
+                    break
+
+        if group == client[: len(group)]:
+            self._on_limited(client)
+            raise ShareExceeded
+
+        largest = Client(*group)
+        scope = next(reversed(self._held[largest]))
+        self._release(largest, scope)
+        scope.reschedule(0)
+        self._on_limited(largest)
+
+    def _release(self, client: Client, scope: asyncio.Timeout) -> None:
+        self._add_load(client, -self._held[client].pop(scope, 0))
+        if not self._held[client]:
+            del self._held[client]
+
+    def _add_load(self, client: Client, amount: int) -> None:
+        self._loads[()] += amount
+        for depth in range(len(client), 0, -1):
+            group = client[:depth]
+            self._loads[group] += amount
+            self._subgroups[group[:-1]][group] = None
+            if not self._loads[group]:
+                del self._loads[group], self._subgroups[group[:-1]][group]
+                self._subgroups.pop(group, None)
+
+
+class FairQueue:
+    """A semaphore with ``capacity`` places, whose waiting clients take turns."""
+
+    def __init__(self, capacity: int) -> None:
+        self._num_free = capacity
+        self._waiting: dict[Any, Any] = {}  # a level for each part of a client, and then its futures as keys
+
+    async def acquire(self, client: Client) -> None:
+        """Wait for a place. The caller must ``release`` it."""
+        if self._num_free:
+            self._num_free -= 1
+            return
+
+        turn = asyncio.get_running_loop().create_future()
+        level = self._waiting
+        for key in (*client, turn):
+            level = level.setdefault(key, {})
+        try:
+            await turn
+        except asyncio.CancelledError:
+            if turn.cancelled():
+                _remove_path(self._waiting, (*client, turn))
+            else:  # the place was granted just before
+                self.release()
+            raise
+
+    def release(self) -> None:
+        """Pass a place to the client whose turn it is."""
+        while self._waiting:
+            turn = _pop_next(self._waiting)
+            if not turn.cancelled():
+                turn.set_result(None)
+                return
+        self._num_free += 1
+
+    @contextlib.asynccontextmanager
+    async def hold(self, client: Client) -> AsyncIterator[None]:
+        """Context manager: wait for a place, and keep it."""
+        await self.acquire(client)
+        try:
+            yield
+        finally:
+            self.release()
+
+
+def _pop_next(level: dict[Any, Any]) -> Any:
+    """Remove and return the first leaf of a tree. Each branch that leads to it goes to the end of its level."""
+    key = next(iter(level))
+    branch = level.pop(key)
+    if not branch:
+        return key
+
+    leaf = _pop_next(branch)
+    if branch:
+        level[key] = branch
+    return leaf
+
+
+def _remove_path(level: dict[Any, Any], path: tuple[Any, ...]) -> None:
+    """Remove a leaf from a tree if it is there, and the branches that become empty."""
+    if path and path[0] in level:
+        _remove_path(level[path[0]], path[1:])
+        if not level[path[0]]:
+            del level[path[0]]
+
+
+@dataclass(frozen=True)
+class Shares:
+    """What one server shares: its ``calls``, its ``memory`` in bytes, and the ``threads`` that read its stores."""
+
+    calls: FairLimit
+    memory: FairLimit
+    threads: FairQueue = field(default_factory=lambda: FairQueue(STORE_THREADS))
+
+
+_current: ContextVar[tuple[Shares, Client]] = ContextVar("flobc_grpc_client")
+
+
+@contextlib.contextmanager
+def serving(shares: Shares, client: Client) -> Iterator[None]:
+    """Context manager: charge all that the functions below use to this client."""
+    token = _current.set((shares, client))
+    try:
+        yield
+    finally:
+        _current.reset(token)
+
+
+def get_client() -> Client:
+    """Return the client of the current call."""
+    return _current.get()[1]
+
+
+def hold_memory(size_bytes: int) -> contextlib.AbstractAsyncContextManager[None]:
+    """Context manager: charge an answer that is in memory for this call alone. It may raise ShareExceeded."""
+    shares, client = _current.get()
+    return shares.memory.hold(client, max(1, size_bytes))
+
+
+async def start_in_turn(
+    work: Callable[[], V], find_running: Callable[[], asyncio.Future[V] | None]
+) -> asyncio.Future[V]:
+    """Start blocking work on a thread when it is this client's turn, and return its future.
+
+    The thread stays taken until the work ends, even if the client disconnects.
+
+    Args:
+        work: What to run.
+        find_running: Returns the future of the same work if another call has started it. That one is then returned. So
+            shared work starts at the turn of any of its clients, and does not wait behind the other work of the first.
+    """
+    shares, client = _current.get()
+    if (future := find_running()) is not None:
+        return future
+
+    await shares.threads.acquire(client)
+    if (future := find_running()) is not None:
+        shares.threads.release()
+        return future
+
+    def finish(done: asyncio.Future[V]) -> None:
+        shares.threads.release()
+        if not done.cancelled():
+            done.exception()  # otherwise asyncio logs the error if all clients have left
+
+    future = asyncio.create_task(asyncio.to_thread(work))
+    future.add_done_callback(finish)
+    return future
+
+
+async def run_in_turn(work: Callable[[], V]) -> V:
+    """Run blocking work on a thread when it is this client's turn, and return its result."""
+    return await asyncio.shield(await start_in_turn(work, lambda: None))
