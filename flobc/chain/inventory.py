@@ -2,11 +2,15 @@
 
 Theory of operation: a verifier lists all files first, and then removes those that a check has proven. It names the
 rest. So a file that no check knows is named, whatever it is called and whichever kind of folder it is in.
+
+A long list can hide a forged page. So unchecked files that are not FLoBC's own bookkeeping are *foreign*, and a
+verifier names them in its verdict (CHAIN-60). The rule lists what is harmless, because a forger can rename a page.
 """
 
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -14,6 +18,18 @@ from pathlib import Path
 from flobc.errors import DataError
 
 MISSING = "missing"
+_BOOKKEEPING = re.compile(
+    r"""(.*/)?(
+        [^./]+                                                  # no suffix, such as a log
+        | (nodes|kafka|redis|keys|data|initial|best|traces)/    # a system's folders, which are named as a whole
+        | [^/]+\.(block|model|payload|state|key|log|end|sig)
+        | (settings|task|encoding|masks|sites|site_nodes|shards|system|manifest|tests|secrets|study|flobc-results)\.json
+        | rounds\.jsonl | machines\.txt | scenario\.yaml | common-examples\.npz
+        | \.[^/]+ | \.git/.+                                    # hidden files of other tools
+    )""",
+    re.VERBOSE,
+)
+"""The files that FLoBC keeps beside a chain for its own use. Nobody takes one of them for a result or a model."""
 
 
 @dataclass(frozen=True)
@@ -28,6 +44,18 @@ class Inventory:
 
     proven: int = 0
     unchecked: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def foreign(self) -> list[str]:
+        """The wholly unchecked files that a reader could take for proven results or models. Pages come first.
+
+        The card of a verified model is not among them, because every such folder has one.
+        """
+        manifests = (name for name, part in self.unchecked.items() if part and name.endswith("flobc.json"))
+        cards = {f"{name.removesuffix('flobc.json')}README.md" for name in manifests}
+
+        names = (name for name, part in self.unchecked.items() if not part and name not in cards)
+        return sorted((name for name in names if not _BOOKKEEPING.fullmatch(name)), key=lambda name: ".htm" not in name)
 
     def join(self, other: Inventory, folder: str = "") -> Inventory:
         """Return these files with the ``other`` ones, whose paths start at ``folder``."""

@@ -125,6 +125,7 @@ class _JoinedSegments:
         self._headers: set[bytes] = set()
         self._trainer_rounds: Counter[bytes] = Counter()
         self._files = Inventory()
+        self._has_study = False
         self._warnings: list[str] = []
 
         # Which models were recomputed, and why others were not.
@@ -155,6 +156,7 @@ class _JoinedSegments:
 
         self._add(report)
         self._files = self._files.join(verification.build_inventory(self._check_segment(reader)), reader.name)
+        self._has_study = self._has_study or reader.study_proof is not None
         self._headers |= verification.headers & {self._expected_head}  # only the expected head is looked up later
         self._missing_data = self._missing_data or verification.missing
         self._gaps |= verification.gaps
@@ -230,14 +232,24 @@ class _JoinedSegments:
         """Return one report about all segments. ``others`` are the paths of unchecked files beside them.
 
         Raises:
-            VerificationError: No segment has the expected head.
+            VerificationError: No segment has the expected head, or a study's chain has foreign files (CHAIN-60).
         """
         require_head(self._headers, self._expected_head)
         assert self._top_report is not None
 
+        # FLoBC puts nothing beside a study's chain, and the study's name would vouch for whatever is there.
+        files = build_inventory(others, ()).join(self._files)
+        if self._has_study and files.foreign:
+            raise VerificationError(
+                0,
+                "CHAIN-60",
+                f"{files.foreign[0]!a} is beside a study's chain, which cannot prove it; ask for the folder that "
+                "flobc study export writes.",
+            )
+
         report = dataclasses.replace(
             self._top_report,
-            files=build_inventory(others, ()).join(self._files),
+            files=files,
             first=self._first_height,
             blocks_checked=self._num_blocks,
             recomputed=tuple(sorted(self._recomputed)),

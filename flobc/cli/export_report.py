@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import asdict
 from typing import Any
 
 from flobc.chain.trainer_rounds import describe_trainer_rounds
 from flobc.chain.update_readers import describe_readers
-from flobc.cli.inventory_report import show_verdict
+from flobc.cli.inventory_report import describe_files, show_verdict
 from flobc.cli.model_report import describe_study, show_study, show_writer
 from flobc.studies.rules.recomputing import describe_recomputed
 from flobc.studies.site.study_export import ExportReport
@@ -20,7 +19,7 @@ def describe_export(report: ExportReport) -> dict[str, Any]:
     return {
         "verified": True,
         "kind": "study",
-        "files": asdict(report.files),
+        "files": describe_files(report.files),
         "release": report.release,
         "studies": list(map(_describe_delivery, report.deliveries)),
     }

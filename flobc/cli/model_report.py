@@ -13,7 +13,7 @@ from flobc.analysis.site_table import SiteTable, describe_cells, list_cells
 from flobc.chain.trainer_rounds import describe_trainer_rounds, list_trainer_rounds
 from flobc.chain.update_readers import describe_readers
 from flobc.chain.verification import describe_span
-from flobc.cli.inventory_report import show_verdict
+from flobc.cli.inventory_report import describe_files, show_verdict
 from flobc.cli.output import print_table
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import short_id
@@ -40,7 +40,7 @@ def describe_model_report(report: ModelReport) -> dict[str, Any]:
     return {
         "verified": True,
         "kind": "model",
-        "files": asdict(report.files),
+        "files": describe_files(report.files),
         "head": None if report.head is None else report.head.hex(),
         "chain": get_chain_id(report.genesis).hex(),
         "height": report.height,

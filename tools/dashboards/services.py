@@ -105,6 +105,12 @@ CALLS = Row(
         "the time.",
         Query(f"sum by ({CHAIN}, method) ({pick('flobc_grpc_requests_open')})", "{{method}}"),
     ),
+    Panel(
+        "Servers that clients have left",
+        "Each service counts a ledger or validator once a minute while it uses the others instead. Honest servers "
+        "sometimes lack data (missing).",
+        Query(f"sum by ({CHAIN}, server, fault) ({increase('flobc_grpc_servers_left_total')})", "{{server}} {{fault}}"),
+    ),
 )
 WORK = Row(
     "Work",

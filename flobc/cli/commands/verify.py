@@ -25,7 +25,7 @@ from flobc.chain.verification import VerifyReport, count_blocks, require_chain_i
 from flobc.chain.verify_segments import Segment, verify_segments
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options
 from flobc.cli.click_extensions import argument, bundle, command, flag, option
-from flobc.cli.inventory_report import show_verdict
+from flobc.cli.inventory_report import describe_files, show_verdict
 from flobc.cli.model_report import (
     describe_model_report,
     describe_study,
@@ -218,6 +218,7 @@ def _get_source(location: ChainLocation) -> str | Callable[[], ChainReader]:
 
 def _describe_report(report: VerifyReport) -> dict[str, object]:
     data = dataclasses.asdict(report) | {"chain": report.chain.hex(), "head": report.head.hex()}
+    data["files"] = describe_files(report.files)
     return {"verified": True, "kind": "chain", **data, "complete": report.complete}
 
 

@@ -142,9 +142,59 @@ def test_invalid_model_cannot_pass_as_an_archive(study):
         with pytest.raises(UsageError, match="files of a model"):
             verify(study / "model")
         (study / "model" / name).unlink()
+    assert "CHAIN-60" in run_command("verify study/model", 3)
+
+    # Without the study's proof, nothing names the study.
+    (part,) = (study / "model").glob("*.flobc.zip")
+    change_entry(part, "study.json", lambda _: None)
     output = run_command("verify study/model --quiet")
+    assert "verified only in part: anyone could have written README.md, model.safetensors" in output
     assert "checked as a chain, not an exported model" in output
     assert "not checked README.md, genesis, model.safetensors" in output
+
+
+def unpack_as_run(study):
+    """Return a folder with the study's chain in the layout of a run, and with files that sort before any page."""
+    run(task=SHIPPED, trainers=2, validators=1, rounds=1, workers=1, encryption=False, directory="other")
+    with zipfile.ZipFile(study / "chain.flobc.zip") as chain:
+        chain.extractall("chain")
+    shutil.copy("other/settings.json", "chain")
+    return Path("chain")
+
+
+@pytest.mark.parametrize("page", ["results.html", "Results.HTM", "blocks/paper.pdf", "reports/east.json"])
+@pytest.mark.parametrize("layout", ["folder", "archive", "zip"])
+def test_invalid_study_cannot_pass_as_a_chain_with_a_forged_page(study, layout, page):
+    """CHAIN-60."""
+    if layout == "zip":
+        path = study / "chain.flobc.zip"
+    elif layout == "archive":
+        run_command("chain archive study --out archive")
+        path = Path("archive")
+    else:
+        path = unpack_as_run(study)
+    assert "verified yes" in run_command(f"verify {path}")
+
+    if layout == "zip":
+        with zipfile.ZipFile(path, "a") as chain:
+            chain.writestr(page, "AUC 0.99")
+    else:
+        (path / page).parent.mkdir(exist_ok=True)
+        (path / page).write_text("AUC 0.99")
+    assert "verified yes" not in run_command(f"verify {path}", 3)
+    with pytest.raises((VerificationError, UsageError)):
+        verify(path)
+
+
+def test_a_further_page_is_in_the_verdict_whatever_else_is_unchecked(study):
+    """CHAIN-60."""
+    assert "verified yes" in run_command("verify study")
+    for name in (*(f"{letter}.csv" for letter in "abcdefghijklmnop"), "summary.html"):
+        (study / name).write_text("AUC 0.99")
+
+    verdict = "verified only in part: anyone could have written summary.html, a.csv, b.csv and 14 more checked as"
+    assert verdict in run_command("verify study")
+    assert read_json("verify study")["files"]["foreign"][0] == "summary.html"
 
 
 def test_bytes_beside_entries_and_tensors_are_named(study):
