@@ -28,6 +28,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from numbers import Integral
 
 from flobc.protocol.context import Context
@@ -90,6 +91,7 @@ class SyncParams:
         "share of the established trainers that have not left whose updates a round needs, even after its deadline; at "
         "most the share for which bap, adaptive or a plug-in waits",
         maximum=PPM,
+        is_rare=True,
     )
     liveness_rounds: int = declare(
         5,
@@ -173,7 +175,7 @@ class RoundView:
             and plug-ins.
         known: The other values of the scheme's context.
         rule_state: The state of a plug-in when the round began.
-        due: The trainers of which enough must have a decided update, whether the round waits for them or not.
+        list_due: Returns the value of ``due``. It looks at all trainers, and most records do not need it.
     """
 
     active: tuple[bytes, ...]
@@ -185,7 +187,12 @@ class RoundView:
     arrivals_ms: tuple[int, ...] = ()
     known: Mapping[str, object] = field(default_factory=dict, compare=False, repr=False)
     rule_state: bytes = b""
-    due: tuple[bytes, ...] = ()
+    list_due: Callable[[], tuple[bytes, ...]] = field(default=tuple, compare=False, repr=False)
+
+    @cached_property
+    def due(self) -> tuple[bytes, ...]:
+        """The trainers of which enough must have a decided update, whether the round waits for them or not."""
+        return self.list_due()
 
 
 @dataclass(frozen=True)
@@ -242,15 +249,14 @@ def decide(params: SyncParams, view: RoundView) -> str | None:
 
     Return None if it stays open.
     """
-    if not has_enough(params, view):
-        return None
-    if _is_count_reached(params, view):
-        return get_scheme(params).closing
-
     is_past_deadline = view.step > 0 and not _is_extended(params, view)
-    if is_past_deadline and view.had_enough_at_step:
-        return "deadline"
-    return None
+    if _is_count_reached(params, view):
+        reason = get_scheme(params).closing
+    elif is_past_deadline and view.had_enough_at_step:
+        reason = "deadline"
+    else:
+        return None
+    return reason if has_enough(params, view) else None
 
 
 def has_enough(params: SyncParams, view: RoundView) -> bool:

@@ -85,7 +85,7 @@ def test_without_any_update_no_block_is_made_and_nothing_spins(scheme: str) -> N
     simulation = Simulation(build_settings(scheme))
     with pytest.raises(FlobcError, match="stopped at height 0") as stop:
         simulation.run(3, ForgedRun, forgers=dict.fromkeys(range(4), publish_nothing))
-    assert "start the missing validators or trainers" in str(stop.value)
+    assert "has updates of 0 of its 4 trainers, but needs 3" in str(stop.value)
     assert len(simulation.stores.log) <= 3 * 4
     assert simulation.blocks == []
 

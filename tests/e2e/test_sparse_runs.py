@@ -79,7 +79,7 @@ def test_only_the_residual_of_a_used_or_open_update_is_kept(scheme: str) -> None
 
 def test_of_several_updates_from_one_base_the_used_one_leaves_its_residual() -> None:
     """AGG-15."""
-    chain = Chain(params=build_params("bap", majority_ratio_ppm=600_000))
+    chain = Chain(params=build_params("bap", majority_ratio_ppm=300_000))
     used, too_late = chain.update(0, k=0), chain.update(0, k=1)
     chain.fix_updates(used, score=100_000)
     chain.commit()

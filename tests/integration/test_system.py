@@ -6,10 +6,12 @@ Each test leaves the system running. What a fault costs is printed (``pytest -s 
 from __future__ import annotations
 
 import json
+import shlex
 import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -92,9 +94,16 @@ def test_a_system_is_ready_when_up_returns_and_continues_where_down_left_it(
 
 
 @pytest.mark.slow
-def test_a_round_that_lacks_a_trainer_still_closes_after_all_trainers_stopped(
-    tmp_path: Path, kafka_address: str
+def test_the_doctors_command_lets_rounds_close_without_a_trainer_even_after_all_stopped(
+    tmp_path: Path, kafka_address: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    """SYNC-30, CHAIN-16: one of two trainers hangs."""
+
+    def ask(*arguments: str) -> dict[str, Any]:
+        capsys.readouterr()
+        main([*arguments, "--json"])
+        return dict(json.loads(capsys.readouterr().out))
+
     def waits_for_deadline() -> bool:
         with suppress(TransientError):
             state = system.read_state()
@@ -113,13 +122,22 @@ def test_a_round_that_lacks_a_trainer_still_closes_after_all_trainers_stopped(
         "--round-timeout",
         "6s",
         "--barrier-only-at-timeout",
-        "--min-attendance",
-        "50%",
     )
     with (
         whole_system(tmp_path / "chain", options, ledgers=1, kafka=kafka_address) as system,
         system.paused("trainer-0"),
     ):
+        log = system.get_process("validator-0").log
+        system.advance_until("the validator's warning", lambda: "and waits for trainer-0" in log.read_text())
+        assert "waits for trainer-0" in ask("status", str(system.root))["stalled"]
+
+        (finding,) = (
+            one for one in ask("doctor", "--dir", str(system.root))["findings"] if one["check"] == "attendance"
+        )
+        assert "has updates of 1 of its 2 trainers, but needs 2" in finding["message"]
+        for command in finding["fix"].split(" && "):
+            assert main(shlex.split(command)[1:]) == 0
+
         system.advance_until("a round with only one update", waits_for_deadline)
         with system.paused("trainer-1"):
             ((height, _),) = system.wait_for_agreement()

@@ -562,13 +562,10 @@ class ChainState:
         """Whether the open round would close if all pending updates were decided."""
         return decide(self.params.sync, self.listed_view) is not None
 
-    @functools.cached_property
+    @property
     def due_trainers(self) -> tuple[bytes, ...]:
         """The trainers that are due in the open round, in ascending order of key (SYNC-29, SYNC-31)."""
-        core = self.core
-        due_trainers = list_due_trainers(core.trust, core.trainers)
-        sample = core.samples.get(core.height)
-        return due_trainers if sample is None else select_drawn(self.params, core.trainers, due_trainers, sample)
+        return self.round_view.due
 
     @functools.cached_property
     def overdue(self) -> tuple[bytes, ...]:
@@ -606,8 +603,14 @@ def build_round_view(state: ChainState, decided_headers: Sequence[UpdateHeader])
             "trainers": Lazy(describe_trainers, state.core.trust, state.core.trainers),
         },
         rule_state=state.core.scheme_state,
-        due=state.due_trainers,
+        list_due=functools.partial(_list_due_in_round, state.params, state.core),
     )
+
+
+def _list_due_in_round(params: ChainParams, core: CoreState) -> tuple[bytes, ...]:
+    due_trainers = list_due_trainers(core.trust, core.trainers)
+    sample = core.samples.get(core.height)
+    return due_trainers if sample is None else select_drawn(params, core.trainers, due_trainers, sample)
 
 
 def build_identity_key(header: UpdateHeader) -> bytes:

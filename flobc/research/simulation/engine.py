@@ -696,7 +696,7 @@ def explain_stop(state: ChainState) -> str:
     if stalled_round is not None:
         advice = "start more trainers"
         if stalled_round.option is not None:
-            advice = f"start them, or give --min-attendance {stalled_round.option}"
+            advice = f"start them, or set min_attendance: {stalled_round.option} in a scenario"
         return f"The chain stopped at height {state.height}: {stalled_round.describe()}; {advice}."
 
     voters = {key for pending_update in state.core.pending.values() for key in pending_update.votes}

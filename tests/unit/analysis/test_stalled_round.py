@@ -119,7 +119,7 @@ def run_censored(monkeypatch, dropped, directory=None):
 
 def test_a_broker_that_drops_more_than_a_third_stops_the_run(monkeypatch):
     """SYNC-30."""
-    words = "needs 4 .* waits for trainer-1, trainer-2, trainer-3; start them, or give --min-attendance 50%"
+    words = "needs 4 .* waits for trainer-1, trainer-2, trainer-3; start them, or set min_attendance: 50%"
     with pytest.raises(ChainStoppedError, match=words):
         run_censored(monkeypatch, (1, 2, 3))
 

@@ -8,6 +8,7 @@ import threading
 import time
 import urllib.request
 from collections.abc import Iterator
+from concurrent.futures import Future
 from dataclasses import replace
 from pathlib import Path
 from unittest import mock
@@ -16,10 +17,10 @@ import pytest
 
 from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.adapters.filesystem.stores import FilePayloads
-from flobc.errors import RemoteProtocolError
+from flobc.errors import RemoteProtocolError, UsageError
 from flobc.node.batched_training import BatchedTraining
 from flobc.protocol.genesis import get_chain_id
-from flobc.protocol.messages import Status, UpdateHeader, decode_record
+from flobc.protocol.messages import Presence, Status, UpdateHeader, decode_record
 from flobc.runtime.event_loop import UPDATE_PARTITIONS, EventLoop, Topics
 from flobc_trainer.service import HostedTrainer
 from flobc_trainer.update_spool import restore_last_headers
@@ -207,6 +208,32 @@ def test_a_trainer_leaves_during_its_training(
     assert entry.status is (Status.STOPPED if event == "signal" else Status.FAILED)
     with pytest.raises(ZeroDivisionError) if event == "error" else contextlib.nullcontext():
         simulation.stop_trainers(2)
+
+
+def test_an_error_of_kafka_makes_no_trainer_sign_a_leave(
+    simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """SYNC-26: otherwise the broker could choose which trainers are due."""
+    statuses = []
+
+    def refuse_updates(_key: bytes, value: bytes, _traces: object = ()) -> Future[None]:
+        record = decode_record(value)
+        if not isinstance(record, Presence):
+            raise UsageError("not authorised")
+        statuses.append(record.status)
+        answer: Future[None] = Future()
+        answer.set_result(None)
+        return answer
+
+    updates = SilentUpdates()
+    monkeypatch.setattr(updates, "append", refuse_updates)
+    topics = Topics(simulation.open_topics().log, updates)  # type: ignore[arg-type]
+    monkeypatch.setattr(simulation, "open_topics", lambda: topics)
+    simulation.start_trainer(0)
+    wait_until(lambda: 0 in simulation.trainers and simulation.trainers[0].loop.has_failed, "the trainer's failure")
+    with pytest.raises(UsageError, match="not authorised"):
+        simulation.stop_trainers(0)
+    assert statuses == [Status.PRESENT]
 
 
 @pytest.mark.slow

@@ -12,6 +12,7 @@ from examples.numpy_task import task
 from flobc.errors import UsageError
 from flobc.node.seeds import derive_seed
 from flobc.preparation.data_shards import build_shards
+from flobc.protocol.sync_schemes import SyncParams
 from flobc.research.experiments.definition import read_experiment
 from flobc.research.experiments.measures import measure
 from flobc.research.experiments.runner import RunOptions, report
@@ -101,12 +102,8 @@ def test_invalid_comparisons(old: str, new: str, message: str) -> None:
 
 
 def test_absent_trainers_leave_the_mean_of_the_others_on_their_own_shards() -> None:
-    result = run_exactly(
-        make_settings(
-            task, replace(SIMPLE, codec="float32"), trainers=4, rounds=1, workers=1, attacks=("absent@0.25",)
-        ),
-        task,
-    )
+    params = replace(SIMPLE, sync=SyncParams("bsp"), codec="float32")
+    result = run_exactly(make_settings(task, params, trainers=4, rounds=1, workers=1, attacks=("absent@0.25",)), task)
     shards, start = build_shards(make_settings(trainers=4), task), result.prepared.initial_model
     models = [
         task.train(start, shards.trainers[index], task.default_settings, derive_seed(0, "train", index, 0, 0)).vector
