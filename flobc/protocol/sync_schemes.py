@@ -314,8 +314,7 @@ def advance_step(params: SyncParams, view: RoundView) -> RoundView:
 
 def count_finished(trainers: tuple[bytes, ...], decided_trainers: tuple[bytes, ...]) -> int:
     """Return how many of ``trainers`` have at least one decided update in this round."""
-    decided = frozenset(decided_trainers)
-    return sum(trainer in decided for trainer in trainers)
+    return len(frozenset(decided_trainers).intersection(trainers))
 
 
 def get_oldest_base(params: SyncParams, head_height: int) -> int:

@@ -38,7 +38,8 @@ class Attack:
     """One round under a hostile broker. As many validators as allowed collude, and so do the last trainers."""
 
     def __init__(self, validators, colluding_trainers):
-        self.chain = MaskedChain(validators, TRAINERS).record_keys()
+        # Secrecy must not depend on the attendance, which a plan can lower.
+        self.chain = MaskedChain(validators, TRAINERS, min_attendance_ppm=0).record_keys()
         self.base = self.chain.state
         self.holders = list(self.chain.validator_processes)
         self.colluders = self.holders[validators - (2 * self.base.quorum - validators - 1) :]

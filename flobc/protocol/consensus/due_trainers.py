@@ -21,14 +21,14 @@ from flobc.protocol.trust import TrustState
 
 def list_due_trainers(trust: TrustState, trainers: Mapping[bytes, TrainerEntry]) -> tuple[bytes, ...]:
     """Return the established trainers that have not left, in ascending order of key (SYNC-29)."""
-    due_trainers = []
-    for key, trust_entry in trust.entries.items():
-        entry = trainers[key]
-        # Some trust policies have no probation, so a newcomer must also have had an update accepted.
-        is_established = not trust_entry.probation and (entry.by_genesis or entry.last_accepted_height is not None)
-        if is_established and not entry.status.has_left:
-            due_trainers.append(key)
-    return tuple(sorted(due_trainers))
+    past_probation = [key for key, entry in trust.entries.items() if not entry.probation]
+    return tuple(sorted(key for key in past_probation if _has_begun_and_stays(trainers[key])))
+
+
+def _has_begun_and_stays(entry: TrainerEntry) -> bool:
+    # Some trust policies have no probation, so a newcomer must also have had an update accepted.
+    has_begun = entry.by_genesis or entry.last_accepted_height is not None
+    return has_begun and not entry.status.has_left
 
 
 def select_drawn(
