@@ -763,6 +763,7 @@ def compare_members(state: ChainState, ledger: LedgerPeer) -> Iterator[CheckResu
     blocks = [block for block in map(ledger.get_block, heights) if block is not None]
     yield from _check_trainers(state, blocks)
     yield _check_validators(state, blocks)
+    yield from _check_assessments(state, blocks)
 
 
 def _check_trainers(state: ChainState, blocks: Sequence[Block]) -> Iterator[CheckResult]:
@@ -804,6 +805,25 @@ def _check_validators(state: ChainState, blocks: Sequence[Block]) -> CheckResult
     names_to_report = silent_names if state.height > 0 else []
     what = f"voted in the last {VOTE_BLOCKS} blocks"
     return _describe_activity("validators", count - len(silent_names), count, what, names_to_report)
+
+
+def _check_assessments(state: ChainState, blocks: Sequence[Block]) -> Iterator[CheckResult]:
+    """Yield a warning for each validator that seals blocks, but has missed the last pass of most of them (JOINT-5).
+
+    Such a validator is heard, so each pass waits for it again.
+    """
+    scored_blocks = [block for block in blocks if block.body.passes and block.header.validators == state.validators]
+    sealers = {seal.validator for block in scored_blocks for seal in block.certificate}
+
+    for key in sorted(sealers.difference(state.core.muted)):
+        num_missed = sum(key not in block.body.passes[-1].measurements for block in scored_blocks)
+        if num_missed > max(1, len(scored_blocks) // 2):  # one is usual for a validator that has just started
+            yield CheckResult(
+                "warning",
+                "assessments",
+                f"{state.get_name(key)} has not assessed {num_missed} of the last {len(scored_blocks)} rounds in time. "
+                "Its data is not heard, and each pass waits for it; see its log, or give it more CPU.",
+            )
 
 
 def _describe_activity(role: str, active: int, count: int, what: str, missed: Sequence[str]) -> CheckResult:

@@ -225,6 +225,21 @@ def test_the_doctor_finds_missing_members_in_the_chain(chain: Chain) -> None:
     assert validators.message == "3 of 4 voted in the last 20 blocks; see the logs of validator-3."
 
 
+def test_the_doctor_names_a_validator_that_seals_but_withholds_its_assessments() -> None:
+    """JOINT-5: it delays every round."""
+    chain = Chain(params=build_joint_params())
+    warnings = []
+    for _ in range(2):
+        chain.fix_updates()
+        chain.assess(by=(1, 2, 3))
+        chain.expire()
+        chain.commit()
+        warnings.append([result.message for result in ask_doctor(chain) if result.check == "assessments"])
+
+    assert warnings[0] == []
+    assert [message.split(" rounds")[0] for message in warnings[1]] == ["validator-0 has not assessed 2 of the last 2"]
+
+
 def test_a_trainer_whose_update_is_rejected_takes_part(chain: Chain) -> None:
     """Only the notice for lost weight reports it, so a short run of rejections accuses no trainer."""
     rejected = copy.copy(chain)
