@@ -23,7 +23,16 @@ from flobc.ports.topics import get_topic_names
 from tests.support.disks import SmallDisk
 from tests.support.scraping import parse_samples
 from tests.support.settings import resolve_keywords
-from tests.support.system import LEDGERS, ROUND_TIMEOUT_S, TASK, TRAINERS, VALIDATORS, WholeSystem, running
+from tests.support.system import (
+    LEDGERS,
+    MIN_ATTENDANCE_PPM,
+    ROUND_TIMEOUT_S,
+    TASK,
+    TRAINERS,
+    VALIDATORS,
+    WholeSystem,
+    running,
+)
 from tools.sizing import ENTRY_BYTES, Deployment, compute_block_bytes, compute_log_bytes, compute_state_bytes
 
 pytestmark = pytest.mark.slow
@@ -64,7 +73,8 @@ class Volumes:
 
 def build_settings() -> ResolvedSettings:
     settings = resolve_keywords(task=TASK)
-    params = replace(settings.params, sync=replace(settings.params.sync, round_timeout_ms=1000 * ROUND_TIMEOUT_S))
+    sync = replace(settings.params.sync, round_timeout_ms=1000 * ROUND_TIMEOUT_S, min_attendance_ppm=MIN_ATTENDANCE_PPM)
+    params = replace(settings.params, sync=sync)
     return replace(settings, task=TASK, trainers=TRAINERS, validators=VALIDATORS, params=params)
 
 

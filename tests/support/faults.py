@@ -31,7 +31,15 @@ from tests.support import gated_task
 from tests.support.gated_task import GATES, closed_gate, list_waiting
 from tests.support.programs import require_kafka
 from tests.support.proxy import Proxy
-from tests.support.system import LEDGERS, ROUND_TIMEOUT_S, TRAINERS, VALIDATORS, WholeSystem, running
+from tests.support.system import (
+    LEDGERS,
+    MIN_ATTENDANCE_PPM,
+    ROUND_TIMEOUT_S,
+    TRAINERS,
+    VALIDATORS,
+    WholeSystem,
+    running,
+)
 from tests.support.topics import keep_trying
 
 CHUNK_SIZE = 4_000
@@ -154,7 +162,7 @@ def faulty_system(root: Path, task: Task = gated_task.task, **options: Any) -> I
 
 def _build_settings(task: Task, options: Mapping[str, Any]) -> ResolvedSettings:
     settings = resolve({"trainers": TRAINERS, "validators": VALIDATORS, **options}, task, purpose="system").settings
-    sync = replace(settings.params.sync, round_timeout_ms=1000 * ROUND_TIMEOUT_S)
+    sync = replace(settings.params.sync, round_timeout_ms=1000 * ROUND_TIMEOUT_S, min_attendance_ppm=MIN_ATTENDANCE_PPM)
     params = replace(settings.params, sync=sync, codec="float32")
     return replace(settings, params=params, chunk_size=CHUNK_SIZE)
 

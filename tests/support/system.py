@@ -52,6 +52,8 @@ TASK = "tests.support.paced_task:task"
 TRAINERS = 2
 VALIDATORS = 4
 LEDGERS = 2
+MIN_ATTENDANCE_PPM = 500_000
+"""The chain continues with one of its two trainers, so that tests of a trainer's faults need no third process."""
 ROUND_TIMEOUT_S = 2
 OPTIONS = (
     "--task",
@@ -62,6 +64,8 @@ OPTIONS = (
     str(VALIDATORS),
     "--round-timeout",
     f"{ROUND_TIMEOUT_S}s",
+    "--min-attendance",
+    f"{MIN_ATTENDANCE_PPM / 10_000:g}%",
 )
 SERVERS = ("kafka", "redis")
 _HEIGHT = re.compile(r'"height": (\d+)|caught up at height (\d+)|an update from base (\d+)')

@@ -609,6 +609,9 @@ def build_round_view(state: ChainState, decided_headers: Sequence[UpdateHeader])
 
 def _list_due_in_round(params: ChainParams, core: CoreState) -> tuple[bytes, ...]:
     due_trainers = list_due_trainers(core.trust, core.trainers)
+    if core.convicted:  # their updates are void, and their probation begins only when the round closes
+        due_trainers = tuple(key for key in due_trainers if key not in core.convicted)
+
     sample = core.samples.get(core.height)
     return due_trainers if sample is None else select_drawn(params, core.trainers, due_trainers, sample)
 

@@ -108,6 +108,13 @@ def test_a_trainer_on_probation_is_not_due() -> None:
     assert list_due(chain) == [0, 1]
 
 
+def test_a_round_does_not_need_the_trainer_that_it_convicts() -> None:
+    """SYNC-29, CHAIN-12: this trainer can sign no further update from the round's base."""
+    chain = start(trainers=2)
+    chain.send(chain.evidence(chain.update(1), chain.update(1, num_examples=7)))
+    assert offer(chain, 0)
+
+
 @pytest.mark.parametrize("removes", [True, False])
 def test_a_plan_continues_a_chain_that_has_lost_too_many(removes: bool) -> None:
     """CHAIN-16, SYNC-30."""
