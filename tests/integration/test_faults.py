@@ -18,6 +18,7 @@ import pytest
 from flobc.adapters.redis.client import RedisClient
 from flobc.adapters.redis.settings import RedisSettings
 from flobc.adapters.redis.stores import build_stores, get_prefix
+from flobc.ops.doctor import check_health_issues
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.messages import Seal, UpdateHeader, compute_update_id
@@ -227,6 +228,10 @@ def test_a_flood_of_headers_stops_no_other_trainer(system: FaultySystem, is_sign
     system.wait_for_accepted(other, system.read_height())
     kind = "signed" if is_signed else "forged"
     system.report_recovery(f"{count} {kind} records, an update of another trainer", time.monotonic() - start_s)
+
+    if not is_signed:  # signed headers are a flood only in greater numbers
+        expected = f"in the name of {flooder} with false signatures"
+        system.wait_until("the report", lambda: expected in str(list(check_health_issues(system.root))))
 
     start_s = time.monotonic()
     system.wait_for_accepted(flooder, system.read_height())

@@ -340,7 +340,7 @@ def describe_rejected(count: int) -> str:
     """Return how many records of the log were rejected, and why this is not a fault."""
     if not count:
         return "none rejected"
-    return f"{count} rejected without effect; most came after a quorum had already decided, which is normal"
+    return f"{count} rejected without effect; a few in each round are normal, because they come after a quorum"
 
 
 def show_report(report: VerifyReport, *, full: bool) -> Fields:
