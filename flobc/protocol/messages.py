@@ -39,8 +39,6 @@ NO_SIGNATURE = bytes(64)
 _CHAIN = slice(1, 33)
 _SENDER = slice(33, 65)
 SHORTEST_SIGNED_BYTES = _SENDER.stop + len(NO_SIGNATURE)
-SHORTEST_RECORD_BYTES = 45
-"""That of a chunk without a proof and without a payload. No valid record is shorter."""
 
 
 class Fault(enum.IntEnum):

@@ -25,7 +25,6 @@ from flobc.numerics.thread_pool import available_cores
 from flobc.ports.telemetry import NO_TRACES, Tracer
 from flobc.ports.topics import Topic, get_topic_names
 from flobc.protocol.genesis import Genesis
-from flobc.protocol.messages import SHORTEST_RECORD_BYTES
 from flobc.runtime.connection_monitor import ConnectionMonitor
 from flobc.runtime.watchdog import Watchdog
 
@@ -247,14 +246,7 @@ def _open_topic(
     def attempt() -> Topic:
         # Only the log needs one order. The records of an update stay in order with any number of partitions.
         ensure_topic(settings, name, partitions, retention_s, is_exact=label == "log")
-        return KafkaTopic(
-            settings,
-            name,
-            meter=loop.metrics,
-            label=label,
-            is_lossy=label == "updates",
-            shortest_record_bytes=SHORTEST_RECORD_BYTES,
-        )
+        return KafkaTopic(settings, name, meter=loop.metrics, label=label, is_lossy=label == "updates")
 
     return loop.wait_for_result("Kafka", attempt)
 

@@ -10,8 +10,8 @@
   without a limit, or fail permanently if it lacks the codec. Our writers never compress.
 - **A refused login raises an error.** The library would try again until its timeout, and never name the cause.
 
-The library also has no public way to read a topic's id, to count the pauses that a broker's quota imposes, to close a
-producer without waiting for its records, or to skip records that are too short to be of use.
+The library also has no public way to read a topic's id, to count the pauses that a broker's quota imposes, or to close
+a producer without waiting for its records.
 
 Only this module uses private parts of the library. So ``pyproject.toml`` allows only ``TESTED_VERSIONS``. Before you
 add a version, read its source against each fix, and run the tests of Kafka with it.
@@ -130,76 +130,28 @@ def _watch_throttling(connection: Any, on_throttle: Callable[[float], None]) -> 
     connection._maybe_throttle = throttle_and_report
 
 
-def skip_useless(consumer: Any, shortest_record_bytes: int) -> None:
-    """Make a consumer read a compressed batch as one empty record, and a run of too short records as one of zeros."""
+def skip_compressed(consumer: Any) -> None:
+    """Make a consumer read each compressed batch as one empty record."""
     fetcher = consumer._fetcher
     parse = fetcher.PartitionRecords
 
-    def parse_useful(offset: int, partition: Any, records: Any, *arguments: Any, **options: Any) -> Any:
-        batches = _UsefulBatches(records, partition.topic, shortest_record_bytes)
-        return parse(offset, partition, batches, *arguments, **options)
+    def parse_uncompressed(offset: int, partition: Any, records: Any, *arguments: Any, **options: Any) -> Any:
+        return parse(offset, partition, _UncompressedBatches(records, partition.topic), *arguments, **options)
 
-    fetcher.PartitionRecords = parse_useful
+    fetcher.PartitionRecords = parse_uncompressed
 
 
-class _UsefulBatches:
-    def __init__(self, records: Any, topic: str, shortest_record_bytes: int) -> None:
+class _UncompressedBatches:
+    def __init__(self, records: Any, topic: str) -> None:
         self._records = records
         self._topic = topic
-        self._shortest_record_bytes = shortest_record_bytes
 
     def next_batch(self) -> Any:
         batch = self._records.next_batch()
-        if batch is None:
-            return None
-        if batch.compression_type:
-            _warn_of_compression(self._topic)
-            return _EmptiedBatch(batch)
-        return MergingBatch(batch, self._shortest_record_bytes) if batch.magic == 2 else batch
-
-
-class MergingBatch:
-    """A batch in which each run of too short records is one record, with as many zeros as the run has bytes.
-
-    A megabyte can hold 140,000 records, and reading one takes thirty times as long as skipping it. The merged record
-    has the run's last offset, so that a reader's position passes the run.
-    """
-
-    def __init__(self, batch: Any, shortest_record_bytes: int) -> None:
-        self._batch = batch
-        self._shortest_record_bytes = shortest_record_bytes
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._batch, name)
-
-    def __iter__(self) -> Iterator[Any]:
-        batch = self._batch
-        for record in batch:
-            if record.size_in_bytes >= self._shortest_record_bytes:
-                yield record
-                continue
-
-            start = batch._pos
-            offset = record.offset + self._skip_short_records()
-            zeros = bytes(record.size_in_bytes + batch._pos - start)
-            yield DefaultRecord(len(zeros), offset, record.timestamp, record.timestamp_type, None, zeros, [])
-
-    def _skip_short_records(self) -> int:
-        """Move the batch's position to its next record that is long enough, and return how many it has passed."""
-        batch = self._batch
-        buffer = batch._buffer
-        position = batch._pos
-        num_skipped = 0
-        while position < len(buffer):
-            length, start = decode_varint(buffer, position)
-            if not 0 < length < self._shortest_record_bytes:
-                break
-            position = start + length
-            num_skipped += 1
-
-        batch._pos = position
-        batch._next_record_index += num_skipped
-        return num_skipped
+        if batch is None or not batch.compression_type:
+            return batch
+        _warn_of_compression(self._topic)
+        return _EmptiedBatch(batch)
 
 
 class _EmptiedBatch:

@@ -29,7 +29,7 @@ from flobc.adapters.kafka.connection import (
     translating_errors,
 )
 from flobc.adapters.kafka.download_progress import DownloadProgress
-from flobc.adapters.kafka.patches import get_topic_id, read_traces, skip_useless, write_traces
+from flobc.adapters.kafka.patches import get_topic_id, read_traces, skip_compressed, write_traces
 from flobc.adapters.kafka.producer import RecordWriter
 from flobc.errors import DataError, FlobcError, LogLostError, TransientError
 from flobc.ports.telemetry import SILENCE, Meter
@@ -69,8 +69,6 @@ class KafkaTopic:
         label: The topic's name in those metrics.
         is_lossy: Whether this topic may lose records. If so, deleted records are skipped, and a topic that was created
             again is read from its start. If not, both are errors, because a complete log must not miss any record.
-        shortest_record_bytes: No shorter record is valid. A run of such records in one batch is read as one record of
-            zeros, because a flood of them would cost more than any other.
 
     Raises:
         TransientError: If Kafka does not answer, or the topic does not exist yet.
@@ -78,14 +76,7 @@ class KafkaTopic:
     """
 
     def __init__(
-        self,
-        settings: KafkaSettings,
-        name: str,
-        meter: Meter = SILENCE,
-        label: str = "",
-        *,
-        is_lossy: bool = False,
-        shortest_record_bytes: int = 0,
+        self, settings: KafkaSettings, name: str, meter: Meter = SILENCE, label: str = "", *, is_lossy: bool = False
     ) -> None:
         self._meter = meter
         self._label = label
@@ -99,12 +90,11 @@ class KafkaTopic:
         self._paused_until_s = 0.0
         self._settings = replace(settings, on_throttle=self._on_reader_throttle)
         self._is_lossy = is_lossy
-        self._shortest_record_bytes = shortest_record_bytes
 
         self._timeout_factor = 1  # above 1 on a slow link
         self._opened_s = time.monotonic()
         self._download = DownloadProgress()
-        self._consumer = _open_consumer(self._settings, self._download, shortest_record_bytes=shortest_record_bytes)
+        self._consumer = _open_consumer(self._settings, self._download)
         try:
             self._partitions = self._list_partitions()
         except BaseException:
@@ -374,7 +364,7 @@ class KafkaTopic:
         """Continue with a new consumer, whose timeout is ``timeout_factor`` times the usual one."""
         old_consumer = self._consumer
         download = DownloadProgress()
-        self._consumer = _open_consumer(self._settings, download, timeout_factor, self._shortest_record_bytes)
+        self._consumer = _open_consumer(self._settings, download, timeout_factor)
         self._download = download
         self._timeout_factor = timeout_factor
         self._opened_s = time.monotonic()
@@ -550,9 +540,7 @@ def read_newest(settings: KafkaSettings, name: str, count: int) -> list[tuple[fl
         return newest_records
 
 
-def _open_consumer(
-    settings: KafkaSettings, download: DownloadProgress, timeout_factor: int = 1, shortest_record_bytes: int = 0
-) -> KafkaConsumer:
+def _open_consumer(settings: KafkaSettings, download: DownloadProgress, timeout_factor: int = 1) -> KafkaConsumer:
     """Return a consumer without a group, whose received bytes ``download`` counts.
 
     ``timeout_factor`` multiplies its timeout. A factor above 1 is for a slow link, and also makes the answers smaller.
@@ -570,5 +558,5 @@ def _open_consumer(
         allow_auto_create_topics=False,
         metrics_enabled=False,
     )
-    skip_useless(consumer, shortest_record_bytes)
+    skip_compressed(consumer)
     return consumer

@@ -12,12 +12,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kafka.errors import CorruptRecordError  # type: ignore[import-untyped]
 from kafka.record import MemoryRecords  # type: ignore[import-untyped]
-from kafka.record.default_records import DefaultRecordBatch, DefaultRecordBatchBuilder  # type: ignore[import-untyped]
+from kafka.record.default_records import DefaultRecordBatchBuilder  # type: ignore[import-untyped]
 from kafka.record.util import calc_crc32c  # type: ignore[import-untyped]
 
-from flobc.adapters.kafka.patches import HEADER, MergingBatch, limit_headers
+from flobc.adapters.kafka.patches import HEADER, limit_headers
 from flobc.ports.telemetry import MAX_TRACES
-from flobc.protocol.messages import SHORTEST_RECORD_BYTES, UpdateChunk, encode_record
 
 CRC_AT, COVERED_FROM = 17, 21
 
@@ -93,20 +92,3 @@ def test_a_corrupt_record_is_refused_or_read_and_nothing_else(at: int, byte: int
     seal(raw)
     with contextlib.suppress(CorruptRecordError):
         assert all(isinstance(value, bytes) or value is None for _, value, _ in read(bytes(raw)))
-
-
-def test_a_run_of_too_short_records_is_read_as_one_that_ends_at_its_last_offset() -> None:
-    """WIRE-17: the shortest valid record and all offsets stay, also at the end of the batch."""
-    limit_headers()
-    shortest = encode_record(UpdateChunk(bytes(32), 0, (), b""))
-    assert len(shortest) == SHORTEST_RECORD_BYTES
-
-    builder = DefaultRecordBatchBuilder(2, 0, False, -1, -1, -1, batch_size=1 << 20)
-    for offset, value in enumerate([*[b"a"] * 1000, shortest, b"b", shortest, None, b"c"]):
-        builder.append(offset, timestamp=0, key=None, value=value, headers=[])
-    records = list(MergingBatch(DefaultRecordBatch(bytes(builder.build())), SHORTEST_RECORD_BYTES))
-
-    assert [record.offset for record in records] == [999, 1000, 1001, 1002, 1004]
-    assert [record.value for record in records[1::2]] == [shortest, shortest]
-    assert not any(any(record.value) for record in records[::2])
-    assert len(records[0].value) > 8000
