@@ -18,7 +18,7 @@ from flobc.protocol.params import set_known_to_differ, set_sizes
 from flobc.study_proof.documents import require
 from flobc.study_proof.federation import FederationFile, validate_federation
 from flobc.study_proof.proposals import ProposedStudy, read_proposal
-from flobc.study_proof.records import BoardRecord, Consent, Proposal, Start, decode_body, verify_record
+from flobc.study_proof.records import BoardRecord, Consent, Proposal, Report, Start, Status, decode_body, verify_record
 
 
 @dataclass(frozen=True)
@@ -37,6 +37,10 @@ class StartedStudy:
     def trainers(self) -> tuple[str, ...]:
         """The names of the sites that train."""
         return tuple(name for name in self.proposed.proposal.trainers if name in self.consents)
+
+    def is_subject_of(self, body: Report | Status) -> bool:
+        """Return whether a site's statement about this study holds for this Start, or names another (STUDY-30)."""
+        return body.start in (None, self.start.digest)
 
     @property
     def validator_addresses(self) -> dict[str, str]:
@@ -60,6 +64,12 @@ class StudyProof:
     proposal: BoardRecord
     consents: tuple[BoardRecord, ...]
     start_signature: Signature
+
+    @property
+    def start(self) -> BoardRecord:
+        """The unchecked record of the Start. The proposer signs it, so it has the proposal's federation and site."""
+        body = encode(Start(self.proposal.digest, self.consents))
+        return replace(self.proposal, kind=Start.__name__, body=body, signature=self.start_signature)
 
 
 def read_consent(study: ProposedStudy, record: BoardRecord) -> Consent:
@@ -115,15 +125,15 @@ def read_start(study: ProposedStudy, record: BoardRecord) -> StartedStudy:
         UsageError: The proposer did not sign this Start, its consents are invalid or too few, or no chain can run with
             them.
     """
+    unsigned = f"{study.proposer} did not start the study with these consents"
+    require(record.site == study.record.site, unsigned)
     start = decode_body(Start, record)
-    consents_by_key = {consent_record.site: read_consent(study, consent_record) for consent_record in start.consents}
-    require(
-        [consent_record.site for consent_record in start.consents] == sorted(consents_by_key),
-        "a consent is listed twice or out of order",
-    )
 
-    is_signed = record.site == study.record.site and verify_record(record, study.record.federation)
-    require(is_signed and start.study == study.id, f"{study.proposer} did not start the study with these consents")
+    # The order comes before the signatures, so that repeated consents cost nothing.
+    sites = [consent_record.site for consent_record in start.consents]
+    require(sites == sorted(set(sites)), "a consent is listed twice or out of order")
+    consents_by_key = {consent_record.site: read_consent(study, consent_record) for consent_record in start.consents}
+    require(verify_record(record, study.record.federation) and start.study == study.id, unsigned)
 
     consents = {card.name: consents_by_key[card.key] for card in study.version.cards if card.key in consents_by_key}
     shortage = describe_shortage(study, consents)
@@ -179,9 +189,4 @@ def read_proof(proof: StudyProof, federation_id: bytes | None = None) -> Started
         UsageError: The federation, the proposal, a consent or the Start is invalid.
     """
     validate_federation(proof.federation, federation_id or proof.federation.id)
-    study = read_proposal(proof.federation, proof.proposal)
-
-    # The proposer also signs the Start, so its record has the proposal's federation and site.
-    body = encode(Start(study.id, proof.consents))
-    start = replace(proof.proposal, kind=Start.__name__, body=body, signature=proof.start_signature)
-    return read_start(study, start)
+    return read_start(read_proposal(proof.federation, proof.proposal), proof.start)

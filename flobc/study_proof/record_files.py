@@ -87,6 +87,7 @@ def read_statuses(study: StartedStudy, records: Iterable[BoardRecord]) -> dict[s
     for name, status in statuses.items():
         validate_text(f"the status of {name}", status.reason)
         require(status.state != "running", f"the status of {name} is not final")
+        require(study.is_subject_of(status), f"the status of {name} is of another start of the study")
     return statuses
 
 

@@ -30,7 +30,7 @@ MAX_RECORD_BYTES = 1_000_000
 """Kafka accepts messages of this size by default."""
 
 SOFTWARE = f"{__version__}+page.{PAGE_FORMAT}"
-"""What a site states in a Report. The page format is a suffix, because the layout of a Report never changes."""
+"""What a site states in a Report: its release, with the page format as a suffix."""
 _PAGE_SUFFIX = re.compile(r"\+page\.([0-9]+)$")
 
 Kind = Literal["description", "training", "validation"]
@@ -42,8 +42,8 @@ Gap = Literal["", "privacy", "task", "failure"]
 class BoardRecord(Signable):
     """An encoded ``body`` of the class ``kind``, which a site has signed for one federation.
 
-    The kind is the version of the body's format: another layout needs another kind. Only a Proposal follows the
-    protocol version in its genesis (STUDY-16).
+    The kind is the version of the body's format: another layout needs another kind. Only a Proposal, and the fields
+    after the id of a study, follow that study's protocol version (STUDY-16).
     """
 
     federation: Digest
@@ -175,19 +175,24 @@ class Start:
 
 @dataclass(frozen=True)
 class Status:
-    """What a site says about its part. Every state but ``running`` is final."""
+    """What a site says about its part. Every state but ``running`` is final.
+
+    Once the site has used its consent, ``start`` is the id of that Start (STUDY-30).
+    """
 
     study: Digest
     state: Literal["running", "finished", "declined", "withdrawn", "failed"]
     reason: str = ""
+    start: Digest | None = None
 
 
 @dataclass(frozen=True)
 class Stop:
-    """The proposer ends a study without a result."""
+    """The proposer ends a study without a result. Only with the id of its ``start`` does this end a started one."""
 
     study: Digest
     reason: str
+    start: Digest | None = None
 
 
 @dataclass(frozen=True)
@@ -202,6 +207,7 @@ class Report:
         has_changed_data: Whether the data set was changed during the training.
         recomputed: How many of the chain's models the site has computed again from their updates.
         figures: ``SiteFigures`` as ``format_figures`` writes them, or an empty text if there is a ``gap``.
+        start: The id of the Start for which the site has used its consent (STUDY-30).
     """
 
     study: Digest
@@ -213,6 +219,7 @@ class Report:
     recomputed: U32
     gap: Gap
     figures: str
+    start: Digest | None = None
 
     @property
     def release(self) -> str:

@@ -120,4 +120,4 @@ def test_a_damaged_record_is_only_counted_even_if_a_member_signs_it(random):
         changed = replace(record, body=change_byte(random, record.body))
         signed = replace(changed, signature=KEYS["north"].sign(tagged("BoardRecord", changed.digest)))
         after = apply_record(BOARD, encode(signed))
-        assert signed.digest in after.seen or replace(after, ignored={}, last_problem=None) == BOARD
+        assert signed.digest in after.seen or replace(after, ignored={}, refusals={}, last_problem=None) == BOARD

@@ -285,4 +285,5 @@ def verify_study(folder, federation):
     }
     for body in (*consents, *bodies.values()):
         require((body["study"], body.get("model", model)) == (study, model), "STUDY-21")
+        require(body.get("start") in (None, salt), "STUDY-30")
     return bodies

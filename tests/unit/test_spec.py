@@ -6,7 +6,10 @@ from typing import get_args
 
 import pytest
 
+from flobc.adapters.grpc.stubs import BLOBS, LEDGER
 from flobc.protocol.messages import Record
+from flobc.study_proof.federation import Approval, Card
+from flobc.study_proof.records import RecordBody
 
 ROOT = Path(__file__).parents[2]
 RULE = r"(?:WIRE|CHAIN|ROUND|JOINT|SYNC|TRUST|AGG|PRIV|MASK|STUDY|RESULTS)-W?\d+"
@@ -56,3 +59,10 @@ def test_every_cited_rule_exists():
 def test_the_table_of_records_has_every_kind():
     page = (ROOT / "spec/RECORDS.md").read_text()
     assert [kind.__name__ for kind in get_args(Record) if f"\n| {kind.__name__} |" not in page] == []
+
+
+def test_the_table_of_records_has_all_that_sites_sign_and_every_call():
+    signed = [kind.__name__ for kind in (*get_args(RecordBody), Card, Approval)]
+    calls = [f"{service.name}/{method.name}" for service in (LEDGER, BLOBS) for method in service.methods]
+    page = (ROOT / "spec/RECORDS.md").read_text()
+    assert [name for name in (*signed, *calls) if f"\n| {name} |" not in page] == []

@@ -85,7 +85,7 @@ def build_studies():
         report,
         replace(report, model=None, gap="privacy", figures=""),
         Status(report.study, "withdrawn", "Zürich objects"),
-        Stop(report.study, "Wrong outcome"),
+        Stop(report.study, "Wrong outcome", derive("start")),
     )
 
     return {

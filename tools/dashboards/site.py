@@ -59,6 +59,7 @@ BUDGETS = Row(
         "Ignored records",
         "A few replayed records are normal after an outage; forged ones are not.",
         Query(pick("flobc_site_ignored_records"), "{{defect}}"),
+        Query(pick("flobc_site_ignored_signed_records"), "signed by {{member}}"),
     ),
 )
 DASHBOARD = Dashboard(

@@ -282,6 +282,11 @@ SITE = (
     Metric("flobc_site_problems", "Problems that the site's operator must fix; flobc doctor lists them."),
     Metric("flobc_site_ignored_records", "Records of the federation's board that have no effect.", ("defect",)),
     Metric(
+        "flobc_site_ignored_signed_records",
+        "Different records without effect that a member has signed; counting may stop at 200.",
+        ("member",),
+    ),
+    Metric(
         "flobc_site_epsilon",
         "Epsilon that studies have spent or reserved on a data set; absent after a study without noise.",
         ("dataset",),

@@ -340,6 +340,7 @@ class PerformanceSummary:
         ]
         if worse_sites:
             cautions.append(f"At {', '.join(worse_sites)}, the model does worse than {self.constant}.")
+        cautions += [sentence for stratum in self.strata for sentence in self._list_decisive_sites(stratum)]
         if gaps := self._list_gaps():
             cautions.append(f"The result lacks {', '.join(gaps)}.")
 
@@ -348,6 +349,26 @@ class PerformanceSummary:
             if names:
                 cautions.append(template.format(", ".join(names)))
         return cautions
+
+    def _list_decisive_sites(self, stratum: Stratum) -> Iterator[str]:
+        """Yield a sentence for each site that alone moves the headline beyond all other sites' intervals (RESULTS-21).
+
+        A site states its own number of patients, which is its weight. So one false report can decide a pooled value.
+        """
+        pooled = stratum.pooled.estimate(self.main)
+        intervals = {line.name: interval for line in stratum.sites if (interval := line.estimate(self.main))}
+        if pooled is None or len(intervals) < 2:
+            return
+
+        for line in stratum.sites:
+            others = [interval for name, interval in intervals.items() if name != line.name]
+            ends = [end for interval in others for end in interval.ends or (interval.value,)]
+            if line.name in intervals and not min(ends) <= pooled.value <= max(ends):
+                yield (
+                    f"The pooled {self.get_title(self.main)} depends on the report of {line.name}, which states "
+                    f"{line.patients:,} of the {stratum.pooled.patients:,} patients; "
+                    "no other site's result agrees with it."
+                )
 
     def _list_gaps(self) -> list[str]:
         """Return each reason for a missing result, after the names of the sites that have it."""

@@ -2,7 +2,7 @@
 
 The board is the Kafka topic on which a federation's members publish signed records: proposals, answers, reports and
 changes of membership. ``apply_record`` takes one record and returns the next state. It only counts an invalid record,
-and a quota limits what each member can make the others store.
+and quotas limit what each member can make the others store, and decode in vain (STUDY-32).
 
 The board's operator can drop, repeat and reorder records, differently for each reader. So the board only tells a site
 what there is to decide. What protects the site is in its own state (``consent.py``).
@@ -52,6 +52,10 @@ MAX_REASON_BYTES = 10_000
 """The largest body of a Status or a Stop. Its reason can name all members of the largest federation."""
 _LEAST_CHARGE_BYTES = 4 * MAX_REASON_BYTES
 """A proposal pays for its proposer's statuses and Stop, which no quota may prevent."""
+MAX_REFUSALS = QUOTA_BYTES // _LEAST_CHARGE_BYTES
+"""The board remembers this many different ignored records of each member, which is what its quota can pay for."""
+_COSTLY_KINDS = (Proposal.__name__, Start.__name__, Report.__name__, Change.__name__)
+"""Checking a record of these kinds can take most of a second. The others are short."""
 
 Defect = Literal["oversized", "excessive", "malformed", "forged", "replayed", "invalid", "unknown"]
 """Why a record has no effect.
@@ -112,6 +116,8 @@ class Board:
         charges: What counts against the quotas. Each version of the federation begins without any.
         seen: The digests of the accepted records.
         ignored: How many records had each defect.
+        refusals: By site key, the different ignored records that a member has signed: their digests, and how many bytes
+            of its quota each has taken. Each version of the federation begins without any.
         last_problem: Why the newest record was ignored, or None if it was accepted.
     """
 
@@ -122,7 +128,20 @@ class Board:
     charges: tuple[Charge, ...] = ()
     seen: frozenset[bytes] = frozenset()
     ignored: Mapping[Defect, int] = field(default_factory=dict)
+    refusals: Mapping[bytes, Mapping[bytes, int]] = field(default_factory=dict)
     last_problem: str | None = None
+
+    def has_refused(self, record: BoardRecord) -> bool:
+        """Return whether the board has decoded and ignored a record, and will not decode it again."""
+        return bool(self.refusals.get(record.site, {}).get(record.digest))
+
+    def is_muted(self, site: bytes) -> bool:
+        """Return whether a member's invalid records have used up their quota, so that its costly ones are dropped."""
+        return sum(self.refusals.get(site, {}).values()) >= QUOTA_BYTES
+
+    def get_name(self, site: bytes) -> str:
+        """Return the name of a present or former member."""
+        return next(card.name for version in reversed(self.federation.versions) if (card := version.find_card(site)))
 
     def find_study(self, name: str) -> BoardStudy | None:
         """Return the study with this name, or None. Only a cancelled study's name can be used again."""
@@ -167,30 +186,72 @@ def apply_record(board: Board, data: bytes) -> Board:
         return _ignore(board, "oversized", f"the record has {len(data)} bytes")
 
     try:
-        record = decode(BoardRecord, data)
-        is_member = any(version.find_card(record.site) for version in board.federation.versions)
-        if not (is_member and verify_record(record, board.federation.id)):
-            board_with_note = _note_ignored_report(board, record, "forged")
-            return _ignore(board_with_note, "forged", "no member signed the record for this federation")
-        if record.digest in board.seen:
-            return _ignore(board, "replayed", "the board already has the record")
-        if record.kind not in (*_HANDLERS_BY_KIND, Report.__name__):
-            return _ignore(board, "unknown", "the record is of a kind that this release does not know")
-
-        new_board = _update_quota(_apply_body(board, record), record)
-    except _QuotaError as error:
-        return _ignore(board, "excessive", str(error))
-    except IgnoredReportError as error:
-        return _ignore(_note_ignored_report(board, record, error.defect), "invalid", str(error))
+        record = decode(BoardRecord, data)  # the body stays encoded
     except RemoteProtocolError as error:
         return _ignore(board, "malformed", str(error))
+
+    is_member = any(version.find_card(record.site) for version in board.federation.versions)
+    if not (is_member and verify_record(record, board.federation.id)):
+        board_with_note = _note_ignored_report(board, record, "forged")
+        return _ignore(board_with_note, "forged", "no member signed the record for this federation")
+    if record.digest in board.seen:
+        return _ignore(board, "replayed", "the board already has the record")
+    if board.has_refused(record):
+        return _ignore(board, "replayed", "the board has already refused the record")
+    if record.kind not in (*_HANDLERS_BY_KIND, Report.__name__):
+        return _refuse(board, record, 0, "unknown", "the record is of a kind that this release does not know")
+    return _apply_signed(board, record)
+
+
+def _apply_signed(board: Board, record: BoardRecord) -> Board:
+    """Return the state after a new record of a known kind that a member has signed."""
+    cost_bytes = 0
+    try:
+        _require_expected(board, record)
+        if record.kind in _COSTLY_KINDS:
+            cost_bytes = count_charge(record)
+        new_board = _update_quota(_apply_body(board, record), record)
+    except _QuotaError as error:
+        return _refuse(board, record, cost_bytes, "excessive", str(error))
+    except IgnoredReportError as error:
+        return _refuse(_note_ignored_report(board, record, error.defect), record, cost_bytes, "invalid", str(error))
+    except RemoteProtocolError as error:
+        return _refuse(board, record, cost_bytes, "malformed", str(error))
     except UsageError as error:
-        return _ignore(board, "invalid", str(error))
+        return _refuse(board, record, cost_bytes, "invalid", str(error))
 
     # Only a record that has changed the board is remembered. Replaying any other does no harm, and remembering
     # those would let a member make the set grow without limit.
     seen_digests = board.seen if new_board is board else board.seen | {record.digest}
     return replace(new_board, seen=seen_digests, last_problem=None)
+
+
+def _require_expected(board: Board, record: BoardRecord) -> None:
+    """Raise an error for a record that is untimely or beyond a quota, without decoding its body.
+
+    Such a record may be valid later, so it costs its signer nothing.
+    """
+    if record.kind in _COSTLY_KINDS and board.is_muted(record.site):
+        name = board.get_name(record.site)
+        raise _QuotaError(f"{name} has signed too many invalid records; see `flobc docs sites quota`")
+    if record.kind in (Proposal.__name__, Report.__name__):
+        _update_quota(board, record)
+    if record.kind not in (Start.__name__, Report.__name__) or record.study in board.other_versions:
+        return
+
+    study = _get_study(board, record.study)
+    if record.kind == Start.__name__:
+        require(study.is_open, "the study has already started, or was cancelled")
+    elif study.started is None:
+        raise IgnoredReportError("from a site without a part")
+
+
+def _refuse(board: Board, record: BoardRecord, cost_bytes: int, defect: Defect, problem: str) -> Board:
+    """Ignore a member's record, and remember it once. Anyone can repeat a record, so copies count against nobody."""
+    refusals = board.refusals.get(record.site, {})
+    if cost_bytes or (record.digest not in refusals and len(refusals) < MAX_REFUSALS):
+        board = replace(board, refusals={**board.refusals, record.site: {**refusals, record.digest: cost_bytes}})
+    return _ignore(board, defect, problem)
 
 
 def count_charge(record: BoardRecord) -> int:
@@ -365,11 +426,12 @@ def _validate_origin(proposal: Proposal, earlier: BoardStudy | None) -> None:
     """Check that the named study has delivered the proposal's first model, with the same encoding (STUDY-19)."""
     require(
         earlier is not None
+        and earlier.started is not None
         and earlier.proposed.proposal.rounds
         # More than half of min_sites must have reported, or the first site to report could pass off any weights as
         # the study's model.
         and 2 * len(earlier.reports) > earlier.proposed.proposal.min_sites
-        and find_reported_model(earlier.reports) == proposal.start_digest
+        and find_reported_model(earlier.started, earlier.reports, earlier.statuses) == proposal.start_digest
         and earlier.proposed.proposal.genesis.model == proposal.genesis.model,
         "the sites of the earlier study have not reported this model",
     )
@@ -393,7 +455,6 @@ def _apply_consent(board: Board, record: BoardRecord, consent: Consent) -> Board
 
 def _apply_start(board: Board, record: BoardRecord, start: Start) -> Board:
     study = _get_study(board, start.study)
-    require(study.is_open, "the study has already started, or was cancelled")
     started = read_start(study.proposed, record)
     for name in started.consents:
         require(name not in study.statuses, f"{name} has taken back its consent")
@@ -407,6 +468,11 @@ def _apply_status(board: Board, record: BoardRecord, status: Status) -> Board:
     validate_text("the reason", status.reason)
     require(site_name in study.proposed.proposal.sites, f"{site_name} is not invited")
 
+    # The proposer has signed a second Start, and the site has used that one. So it will never work in this one.
+    is_of_other_start = study.started is not None and not study.started.is_subject_of(status)
+    if is_of_other_start:
+        status = Status(status.study, "withdrawn", f"it has used another Start that {study.proposed.proposer} signed")
+
     previous_status = study.statuses.get(site_name)
     is_final = status.state != "running"
     require(
@@ -416,7 +482,9 @@ def _apply_status(board: Board, record: BoardRecord, status: Status) -> Board:
     if status.state in ("running", "finished"):
         require(study.started and site_name in study.started.consents, f"the study has not started with {site_name}")
 
-    final_records = (*study.final, record) if is_final else study.final
+    # A status that names a Start is kept for the study's folder only beside that Start.
+    is_kept = is_final and not is_of_other_start and (study.started is not None or status.start is None)
+    final_records = (*study.final, record) if is_kept else study.final
     return _set_study(board, replace(study, statuses={**study.statuses, site_name: status}, final=final_records))
 
 
@@ -427,16 +495,18 @@ def _apply_stop(board: Board, record: BoardRecord, stop: Stop) -> Board:
     require(record.site == study.proposed.record.site, "only its proposer can end a study")
     require(study.stop is None and (study.is_open or study.is_running), "the study has already ended")
 
-    if study.is_open:
+    if study.started is None:
         return _set_study(board, replace(study, cancellation=stop.reason or f"{study.proposed.proposer} cancelled it"))
+
+    # Otherwise a cancellation that was kept back could stop the study at any time, such as after its first results.
+    require(stop.start == study.started.start.digest, "the stop was signed before this start, or for another one")
     return _set_study(board, replace(study, stop=stop, final=(*study.final, record)))
 
 
 def _apply_report(board: Board, record: BoardRecord) -> Board:
     """Add a site's report to a started study. A second report, or one after the site's final status, is ignored."""
     study = _get_study(board, record.study)
-    if study.started is None:
-        raise IgnoredReportError("from a site without a part")
+    assert study.started is not None  # ``_require_expected`` has checked it
     report = read_report(study.started, record)
 
     site_name = study.proposed.version.get_card(record.site).name
@@ -474,7 +544,7 @@ def _apply_change(board: Board, record: BoardRecord, change: Change) -> Board:
         for key, study in board.studies.items()
     }
     federation = replace(board.federation, changes=(*board.federation.changes, change))
-    return replace(board, federation=federation, studies=studies, approvals={}, charges=())
+    return replace(board, federation=federation, studies=studies, approvals={}, charges=(), refusals={})
 
 
 _HANDLERS_BY_KIND: dict[str, tuple[type[Any], Callable[[Board, BoardRecord, Any], Board]]] = {

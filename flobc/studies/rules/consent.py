@@ -11,12 +11,12 @@ A consent needs an approval, by a steward or by a rule, and a check of the data.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from itertools import count
 from math import fsum, inf, sqrt
-from typing import ClassVar, Literal
+from typing import ClassVar, Literal, TypeVar
 
 from flobc.errors import DataError
 from flobc.learning.privacy.accountant import compute_epsilon, count_affordable, get_epsilon
@@ -60,6 +60,8 @@ LONG_HOLD_S = 24 * 3600
 """After this, a steward hears of a study that keeps another member waiting. Most trainings end within hours."""
 MAX_MEASURED_MODELS = 4
 """Each model's metrics are further equations for the same patients. ADR 86 has what they reveal together."""
+
+Statement = TypeVar("Statement", Report, Status)
 
 Wait = Literal["steward", "check", "turn"]
 """What an unanswered study waits for. Its turn comes with a free slot, after the earlier studies of its series."""
@@ -135,6 +137,10 @@ class Participation:
     def has_readable_proof(self) -> bool:
         """Whether the study has started here, in this release's protocol version."""
         return self.proof is not None and is_current_protocol(self.protocol)
+
+    def name_start(self, body: Statement) -> Statement:
+        """Return a report or status as the site signs it: with the Start that it has used, if any (STUDY-30)."""
+        return body if self.proof is None else replace(body, start=self.proof.start.digest)
 
 
 @dataclass(frozen=True)
@@ -434,7 +440,7 @@ def _advance_participation(state: SiteState, participation: Participation, board
     study = board.studies.get(participation.study)
     if participation.proof is None:
         return _with_participation(state, _advance_unused_consent(state, participation, study, now_s))
-    if study is not None and study.stop is not None:
+    if study is not None and study.stop is not None and study.stop.start == participation.proof.start.digest:
         return _with_participation(
             state,
             _mark_ended(participation, Status(participation.study, "withdrawn", "its proposer stopped the study")),
@@ -947,11 +953,29 @@ def _find_unpublished(
 
     if study.started is None or site_name not in study.started.consents:
         return None
-    if participation.report is not None and site_name not in study.reports:  # after the final status, it would be late
-        return participation.report
+
+    # The report comes first, because it would be late after the final status. With another Start, it is invalid.
+    is_same_start = study.started.start.digest == participation.proof.start.digest
+    if participation.report is not None and site_name not in study.reports and is_same_start:
+        return participation.name_start(participation.report)
     if participation.end is not None:
-        return participation.end
-    return None if site_name in study.statuses else Status(participation.study, "running")
+        return participation.name_start(participation.end)
+    return None if site_name in study.statuses else participation.name_start(Status(participation.study, "running"))
+
+
+def list_lost_starts(state: SiteState, board: Board, awaiting: Container[bytes]) -> Iterator[StudyProof]:
+    """Yield the proofs of this site's unfinished studies whose Start the board lacks, as after a lost topic.
+
+    Args:
+        state: What the site has stored.
+        board: The board, read to its end.
+        awaiting: The ids of the studies in which a site may still report.
+    """
+    for participation in state.participations:
+        study = board.studies.get(participation.study)
+        is_needed = participation.end is None or (participation.finished_s and participation.study in awaiting)
+        if participation.proof and participation.has_readable_proof and is_needed and not (study and study.started):
+            yield participation.proof
 
 
 def _advance_unused_consent(
@@ -1151,9 +1175,13 @@ def _list_forgotten(state: SiteState, board: Board) -> Iterator[tuple[ProposedSt
     remembered_ids = {item.study for item in state.participations if item.consent is not None}
     own_names = _list_own_names(state, board)
     for study in board.studies.values():
-        for name, record in study.consents.items():
-            if name in own_names and study.proposed.id not in remembered_ids:
-                yield study.proposed, name, decode_body(Consent, record)
+        if study.proposed.id in remembered_ids:
+            continue
+
+        # A board that has lost its records may have a consent only within the Start.
+        consents = {name: decode_body(Consent, study.consents[name]) for name in own_names & study.consents.keys()}
+        consents |= study.started.consents if study.started else {}
+        yield from ((study.proposed, name, consent) for name, consent in consents.items() if name in own_names)
 
 
 def _find_old_forgotten(state: SiteState, board: Board) -> dict[bytes, OtherVersion]:

@@ -7,7 +7,8 @@ site's nonces was signed after this site drew it. So a replay proves nothing new
 from __future__ import annotations
 
 import secrets
-from dataclasses import dataclass
+from collections import Counter
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Literal, NamedTuple
 
@@ -16,7 +17,7 @@ from flobc.protocol.encoding import decode, encode
 from flobc.protocol.identity import Identity
 from flobc.protocol.versions import PROTOCOL_VERSION
 from flobc.studies.rules.reports import is_release
-from flobc.study_proof.federation import FederationFile
+from flobc.study_proof.federation import MAX_MEMBERS, FederationFile
 from flobc.study_proof.records import BoardRecord, Heartbeat, decode_body, sign_record, verify_record
 from flobc.version import __version__
 
@@ -27,16 +28,26 @@ OFFLINE_S = 60
 _OWN_HEARTBEAT_TIMEOUT_S = 3 * HEARTBEAT_S
 """If this site has not heard its own heartbeat for this long, the silence of others proves nothing."""
 _NONCE_BYTES = 32
+MAX_HEARTBEAT_BYTES = 2 * MAX_MEMBERS * _NONCE_BYTES + 1_000
+"""A heartbeat repeats two nonces of each member. A longer record is dropped unread."""
+_FLOOD_PER_MEMBER = 2 * OFFLINE_S // HEARTBEAT_S
+"""In each interval, a site sends at most one heartbeat for each member. Twice as many in ``OFFLINE_S`` are a flood."""
+_FLOOD_SHOWN_S = 600
+"""Long enough for an operator to follow an alert."""
 
 
 @dataclass(frozen=True)
 class MemberPresence:
-    """A member's ``state``, and its release and ``protocol`` version if known. It is offline at least ``since_s``."""
+    """A member's ``state``, and its release and ``protocol`` version if known. It is offline at least ``since_s``.
+
+    ``is_flooding`` says that far too many of its heartbeats have arrived lately. Anyone may have repeated them.
+    """
 
     state: Literal["online", "offline", "unknown"] = "unknown"
     software: str = ""
     since_s: int | None = None
     protocol: int | None = None
+    is_flooding: bool = False
 
     def __str__(self) -> str:
         if self.since_s is None:
@@ -73,6 +84,11 @@ class Presence:
         self._answered_members: set[bytes] = set()
         self._owes_answer = False
 
+        # By member: how many heartbeats have arrived since ``_counting_since_s``, and when that was last a flood.
+        self._num_arrived: Counter[bytes] = Counter()
+        self._counting_since_s = 0
+        self._flooded_s: dict[bytes, int] = {}
+
     def build_heartbeat(self, federation: FederationFile, now_s: int, *, is_retry: bool = False) -> bytes | None:
         """Return the encoded heartbeat that is due now, or None.
 
@@ -95,10 +111,13 @@ class Presence:
 
     def on_record(self, federation: FederationFile, data: bytes, now_s: int) -> None:
         """Take any bytes from the topic. Only a member's valid heartbeat has an effect."""
+        if len(data) > MAX_HEARTBEAT_BYTES:
+            return
         try:
             record = decode(BoardRecord, data)
             if not (federation.newest.find_card(record.site) and verify_record(record, federation.id)):
                 return
+            self._count_arrival(record.site, len(federation.newest.cards), now_s)
             heartbeat = decode_body(Heartbeat, record)
         except (RemoteProtocolError, DataError):
             return
@@ -115,7 +134,21 @@ class Presence:
 
     def describe_members(self, federation: FederationFile, now_s: int) -> dict[str, MemberPresence]:
         """Return the presence of each member by name."""
-        return {card.name: self._describe(card.key, now_s) for card in federation.newest.cards}
+        flooding_keys = {key for key, at_s in self._flooded_s.items() if _is_within(at_s, now_s, _FLOOD_SHOWN_S)}
+        return {
+            card.name: replace(self._describe(card.key, now_s), is_flooding=card.key in flooding_keys)
+            for card in federation.newest.cards
+        }
+
+    def _count_arrival(self, member_key: bytes, num_members: int, now_s: int) -> None:
+        """Note a flood. Its heartbeats still count, because otherwise replays could make a member look offline."""
+        if not _is_within(self._counting_since_s, now_s, OFFLINE_S):
+            self._num_arrived.clear()
+            self._counting_since_s = now_s
+
+        self._num_arrived[member_key] += 1
+        if self._num_arrived[member_key] > _FLOOD_PER_MEMBER * num_members:
+            self._flooded_s[member_key] = now_s
 
     def _on_heartbeat(self, member_key: bytes, heartbeat: Heartbeat, now_s: int) -> None:
         """Remember another member's heartbeat. If it repeats a nonce of this site, it proves that the member runs."""

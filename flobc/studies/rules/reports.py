@@ -15,7 +15,9 @@ from flobc.study_proof.proof import StartedStudy, StudyProof, read_proof
 from flobc.study_proof.record_files import read_signer, read_statuses
 from flobc.study_proof.records import BoardRecord, Report, Status, Stop, decode_body, format_figures, verify_record
 
-ReportDefect = Literal["forged", "malformed", "late", "of another model", "from a site without a part"]
+ReportDefect = Literal[
+    "forged", "malformed", "late", "of another model", "of another start", "from a site without a part"
+]
 STRANGER = "an unknown site"
 _MAX_SOFTWARE = 40
 """The most characters that a release's number may have, with room for a suffix."""
@@ -64,6 +66,11 @@ class Outcome:
         """The sites that take part, and have no final status yet."""
         return tuple(name for name in self.study.consents if name not in self.statuses)
 
+    @property
+    def reported_model(self) -> bytes | None:
+        """The model that more than half of the sites report, or None."""
+        return find_reported_model(self.study, self.reports, self.statuses)
+
 
 def is_release(text: str) -> bool:
     """Return whether another site's text can be shown as its FLoBC release."""
@@ -74,7 +81,7 @@ def read_report(study: StartedStudy, record: BoardRecord) -> Report:
     """Return a site's report about this study.
 
     Raises:
-        IgnoredReportError: If it is forged or malformed, is about another model, or its site took no part.
+        IgnoredReportError: If it is forged or malformed, is about another model or Start, or its site took no part.
     """
     card = study.proposed.version.find_card(record.site)
     if card is None or not verify_record(record, study.start.federation):
@@ -95,6 +102,9 @@ def read_report(study: StartedStudy, record: BoardRecord) -> Report:
     except DataError as error:
         raise IgnoredReportError("malformed") from error
 
+    if not study.is_subject_of(report):
+        raise IgnoredReportError("of another start")
+
     # A study without rounds trains nothing, so its report must name the model that it starts from.
     names_expected_model = (report.model is not None) if proposal.rounds else (report.model == proposal.start_digest)
     if not names_expected_model:
@@ -102,10 +112,19 @@ def read_report(study: StartedStudy, record: BoardRecord) -> Report:
     return report
 
 
-def find_reported_model(reports: Mapping[str, Report]) -> bytes | None:
-    """Return the model that more than half of the reports name, or None. A chain, if present, decides instead."""
+def find_reported_model(
+    study: StartedStudy, reports: Mapping[str, Report], statuses: Mapping[str, Status]
+) -> bytes | None:
+    """Return the model that more than half of a study's sites report, or None. A chain, if present, decides instead.
+
+    A site without a report counts too, unless it has signed that it left. So dropping records can leave a study without
+    a model, but cannot give it another one (STUDY-31).
+    """
+    departed_sites = {name for name, status in statuses.items() if status.state not in ("running", "finished")}
+    num_sites = len(study.consents.keys() - (departed_sites - reports.keys()))
+
     counts = Counter(report.model for report in reports.values())
-    return next((model for model, count in counts.items() if 2 * count > len(reports)), None)
+    return next((model for model, count in counts.items() if 2 * count > num_sites), None)
 
 
 def read_outcome(proof: OutcomeProof, federation_id: bytes | None = None) -> Outcome:
@@ -130,6 +149,7 @@ def read_outcome(proof: OutcomeProof, federation_id: bytes | None = None) -> Out
         elif record.kind == Stop.__name__:
             require(name == proposed.proposer, "only its proposer can stop a study")
             stop = decode_body(Stop, record)
+            require(stop.start == study.start.digest, f"the stop of {name} is not of this start of the study")
             validate_text(f"the stop of {name}", stop.reason)
         else:
             require(record.kind == Status.__name__, "another record stands in the place of a status")

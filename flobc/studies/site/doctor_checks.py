@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from flobc.ops.doctor import CheckResult
+from flobc.studies.rules.board import MAX_REFUSALS
 from flobc.studies.rules.presence import MemberPresence
 from flobc.studies.site.dataset_sizes import compare_with_data
 from flobc.studies.site.overview import Overview, StudyView
@@ -32,7 +33,7 @@ def examine_site(overview: Overview, now_s: int, root: Path | None = None) -> It
         yield CheckResult("ok", "site", f"{overview.name} is a member of {overview.federation.newest.name}")
     if overview.ignored:
         counts = ", ".join(f"{count} {defect}" for defect, count in sorted(overview.ignored.items()))
-        yield CheckResult("warning", "board", f"records without effect: {counts}.")
+        yield CheckResult("warning", "board", f"records without effect: {counts}.{_describe_signers(overview)}")
 
     for sentence in compare_with_data(root, overview):
         yield CheckResult("warning", "sizes", sentence)
@@ -53,10 +54,24 @@ def examine_site(overview: Overview, now_s: int, root: Path | None = None) -> It
         yield from _examine_study(overview, study)
 
 
+def _describe_signers(overview: Overview) -> str:
+    """Return who has signed the ignored records, and who can name the writers of the others, after a space."""
+    signers = [
+        f"{name} ({count}{' or more' if count >= MAX_REFUSALS else ''})" for name, count in overview.ignored_by.items()
+    ]
+    sentence = f" Different ones are signed by {', '.join(signers)}." if signers else ""
+    if sum(overview.ignored.values()) >= sum(overview.ignored_by.values()) + MAX_REFUSALS:
+        sentence += " Kafka's operator sees in its quota metrics which user writes so many."
+    return sentence
+
+
 def _examine_members(overview: Overview) -> Iterator[CheckResult]:
     """Yield a warning for each member that is offline or runs another release, and then who is online."""
     own_presence = overview.get_presence(overview.name)
     for name, member in overview.members.items():
+        if member.is_flooding:
+            sentence = f"heartbeats that {name} has signed flood their topic; Kafka's operator sees who writes them."
+            yield CheckResult("warning", "members", sentence)
         if member.state == "offline":
             yield CheckResult("warning", "members", f"{name} is {member}; tell its operator.")
         elif member.state == "online" and (member.software, member.protocol) != (

@@ -98,7 +98,7 @@ class StudyView(_Model):
         is_checking: Whether the site is about to try the study on its data, or does so now.
         check: What the site has found then. It may quote the data.
         trainers: The sites that train, or before the start those that may.
-        model: The digest of the model that most reports name.
+        model: The digest of the model that most sites report.
         reported: The sites whose reports this site has.
         awaited: The sites that may still report.
         ignored: Sentences about the reports that have no effect.
@@ -183,6 +183,7 @@ class Overview(_Model):
         obstacle: Why the site can consent to nothing at present.
         other_versions: The studies that this release cannot read.
         ignored: How many records of the board had each defect.
+        ignored_by: How many different ones of them each member has signed in this version, as far as they are counted.
         answers: For each queue's newest requests by name, why each was refused, or an empty text.
         problems: Sentences about all that the site's operator must fix.
     """
@@ -201,6 +202,7 @@ class Overview(_Model):
     other_versions: tuple[OtherVersion, ...] = ()
     changes: tuple[PendingChange, ...]
     ignored: dict[str, int]
+    ignored_by: dict[str, int] = Field(default_factory=dict)
     answers: dict[Queue, dict[str, str]]
     problems: tuple[str, ...]
 

@@ -26,7 +26,7 @@ from flobc.studies.results.methods import (
 )
 from flobc.studies.results.results import Results, SiteResult
 from flobc.studies.rules.recomputing import describe_recomputed
-from flobc.studies.rules.reports import IgnoredReport, Outcome, find_reported_model
+from flobc.studies.rules.reports import IgnoredReport, Outcome
 from flobc.study_proof.chain_study import build_annotations
 from flobc.study_proof.documents import require
 from flobc.study_proof.proposals import ProposedStudy
@@ -76,10 +76,14 @@ def read_delivery(outcome: Outcome, chain: Path | None) -> Delivery:
     study = outcome.study
     proposal = study.proposed.proposal
     if chain is None:
-        model_digest = find_reported_model(outcome.reports) if proposal.rounds else proposal.start_digest
+        model_digest = outcome.reported_model if proposal.rounds else proposal.start_digest
         settings_sentences = tuple(describe_settings(study.genesis)) if proposal.rounds else ()
+
+        # Too few reports name no model of the study. If they agree, they are still shown, each under its site's name.
+        named_models = {report.model for report in outcome.reports.values()}
+        shown_model = named_models.pop() if len(named_models) == 1 else model_digest
         return Delivery(
-            _ignore_other_models(outcome, model_digest), model_digest, settings_sentences, settings_sentences
+            _ignore_other_models(outcome, shown_model), model_digest, settings_sentences, settings_sentences
         )
 
     with closing(ExportReader(chain)) as reader:
@@ -284,6 +288,8 @@ def _list_notes(delivery: Delivery) -> Iterator[str]:
             f"This page was made without the chain of {proposal.name}, so it does not say who missed a round. A site "
             "that finished the study has the chain and the model."
         )
+    if proposal.rounds and outcome.reports and delivery.model is None:
+        yield "Too few sites have reported to show that the measured model is the one that the study delivers."
     if proposal.genesis.params.privacy.noise and any(report.figures for report in outcome.reports.values()):
         yield "The training had differential privacy, but the figures on this page have no noise."
     yield from map(str, outcome.ignored)

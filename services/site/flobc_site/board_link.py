@@ -82,7 +82,7 @@ class BoardLink:
         board: The state after the newest record. It is None until all records from before the start are read.
         position: The offset of the first record that ``board`` lacks.
         problem: Why the board cannot be read or written at present, or None.
-        news: Set whenever ``board`` changes.
+        news: Set whenever the board accepts a record. Ignored ones do not set it, so a flood wakes nobody.
     """
 
     def __init__(self, open_topic: Callable[[], Topic], federation: FederationFile) -> None:
@@ -153,8 +153,9 @@ class BoardLink:
             # Show the board only once all records that existed at the start have been applied.
             if position >= initial_end:
                 self.problem = None
-                if board is not self.board:
-                    self.board = board
+                has_news = self.board is None or board.seen is not self.board.seen
+                self.board = board
+                if has_news:
                     self.news.set()
                 self.position = position
 

@@ -77,10 +77,11 @@ class OutcomeFiles:
             else OutcomeProof(proof, (), ())
         )
 
-        own_bodies = () if participation is None else (participation.report, participation.end)
-        own_records = [
-            sign_record(self._identity, proof.federation.id, body) for body in own_bodies if body is not None
-        ]
+        own_records = []
+        if participation is not None:
+            report = participation.report and participation.name_start(participation.report)
+            status = participation.end and participation.name_start(participation.end)
+            own_records = [sign_record(self._identity, proof.federation.id, body) for body in (report, status) if body]
         board_records = study.final if study else ()
         # For each site and kind, a later record in this order replaces an earlier one. So the board cannot replace
         # a stored record, or a record of this site.

@@ -10,6 +10,9 @@ from flobc.study_proof.records import BoardRecord, Consent, Proposal, decode_bod
 from flobc.text.formatting import show_count
 from flobc_site.board_link import BoardLink
 
+MISSING_AFTER_S = 60
+"""A record that the board lacks for this long is a problem. By then it has been sent twice."""
+
 
 class Publisher:
     """Writes to the board and to the site's log. Methods can be repeated, and raise OSError if the log fails."""
@@ -17,6 +20,8 @@ class Publisher:
     def __init__(self, log: AuditLog, link: BoardLink) -> None:
         self._log = log
         self._link = link
+        self._first_sent_s: dict[bytes, int] = {}
+        self._sent_in_step: dict[bytes, tuple[BoardRecord, str]] = {}  # each with its study's name, by digest
 
     def publish(self, record: BoardRecord, state: SiteState, board: Board, now_s: int) -> None:
         """Send one of the site's own records to the board. The first time, write it to the audit log beforehand."""
@@ -32,7 +37,32 @@ class Publisher:
                 entry.author = "a steward's approval" if participation.approved_code else "standing consent"
             self._log.add(entry)
 
+        self.relay(record, state, board, now_s)
+
+    def relay(self, record: BoardRecord, state: SiteState, board: Board, now_s: int) -> None:
+        """Send a record that has been public before, or that ``publish`` has logged."""
+        study_id = record.digest if record.kind == Proposal.__name__ else record.study
+        self._sent_in_step[record.digest] = (record, _name_study(study_id, state, board))
+        self._first_sent_s.setdefault(record.digest, now_s)
         self._link.publish(record)
+
+    def end_step(self, now_s: int) -> list[str]:
+        """Forget the records that this step has not sent, and return a problem for each overdue one (STUDY-33)."""
+        sent = self._sent_in_step
+        self._sent_in_step = {}
+        if self._link.problem is not None:  # that problem is reported, and nothing is sent meanwhile
+            sent = {}
+        self._first_sent_s = {digest: self._first_sent_s[digest] for digest in sent}
+
+        problems = []
+        for digest, (record, study_name) in sent.items():
+            if now_s >= self._first_sent_s[digest] + MISSING_AFTER_S:
+                subject = f"the {record.kind} of the study {study_name}" if study_name else f"a {record.kind}"
+                problems.append(
+                    f"The board lacks {subject}, which this site keeps sending; ask Kafka's operator whether it drops "
+                    "records, and see which ones the board ignores with: flobc site doctor"
+                )
+        return problems
 
     def log_nodes(self, state: SiteState, now_s: int) -> None:
         """Log what the nodes of started studies may publish. Call this before they run."""

@@ -54,6 +54,7 @@ from flobc.studies.rules.consent import (
     has_forgotten,
     has_used_quota,
     list_blocking,
+    list_lost_starts,
     list_pauses,
     list_to_check,
     list_unanswered,
@@ -63,7 +64,6 @@ from flobc.studies.rules.consent import (
 )
 from flobc.studies.rules.disclosure import build_report, describe_misfit
 from flobc.studies.rules.policy import SitePolicy
-from flobc.studies.rules.reports import find_reported_model
 from flobc.studies.site.audit_log import AUDIT_LOG, AuditLog
 from flobc.studies.site.delivered_files import read_result_table
 from flobc.studies.site.directory import RESULTS, SiteDirectory, SiteSecrets
@@ -308,6 +308,8 @@ class SiteService:
                 self._end_studies_without_training(site, now_s)
                 self._publish_due(site, board, now_s)
 
+        self._problems += self._publisher.end_step(now_s)
+
         with self._recording_problem("The site cannot start or stop studies"):
             self._step_nodes(board, now_s)
         with self._recording_problem("The site cannot keep the sites' reports"):
@@ -356,6 +358,30 @@ class SiteService:
         """Publish all records that follow from the stored state, and that the board still lacks."""
         for record in (*list_unpublished(site, self._state, board), *self._list_due_records(board, now_s)):
             self._publisher.publish(record, self._state, board, now_s)
+        self._restore_starts(board, now_s)
+
+    def _restore_starts(self, board: Board, now_s: int) -> None:
+        """Send the proposal and the Start of each unfinished study to a board that has lost them (STUDY-33).
+
+        Without them, the board takes no reports. Where it refuses them, a running study becomes a problem.
+        """
+        if board.federation.versions != self._state.federation.versions:
+            return  # the changes of the members come first, and are reported if they stay away
+
+        awaiting = {study_id for study_id, outcome in self._outcomes.outcomes.items() if outcome.awaited}
+        for proof in list_lost_starts(self._state, board, awaiting):
+            study = board.studies.get(proof.proposal.digest)
+            records = (proof.proposal, proof.start) if study is None else (proof.start,)
+            participation = self._state.find(proof.proposal.digest)
+
+            if not any(map(board.has_refused, records)) and (study is None or study.is_open):
+                for record in records:
+                    self._publisher.relay(record, self._state, board, now_s)
+            elif participation is not None and participation.end is None:
+                self._problems.append(
+                    f"The board has lost the start of the study {participation.name} and refuses it now, so the sites "
+                    "cannot exchange their reports; let it finish for its model, and measure that in a new study."
+                )
 
     def _step_nodes(self, board: Board | None, now_s: int) -> None:
         """Start and stop the nodes of studies as the stored state requires."""
@@ -561,10 +587,11 @@ class SiteService:
         if isinstance(request, Stop):
             if study.cancellation or study.stop:
                 return True
-            return self._send(request, board, now_s)
+            start_id = None if study.started is None else study.started.start.digest
+            return self._send(replace(request, start=start_id), board, now_s)
 
         require(study.cancellation is None, f"the study is cancelled: {study.cancellation}")
-        if study.started is not None:
+        if study.started is not None or self._has_started(request.study):
             return True
         start = build_start(study)
         if isinstance(start, Stop):  # too few sites or validators have consented
@@ -611,12 +638,18 @@ class SiteService:
         of the members that the board lacks. A board lacks such changes after its topic has been replaced.
         """
         for study in board.studies.values():
-            if study.proposed.record.site == self._state.key and (conclusion := conclude_proposal(study, now_s)):
+            is_undecided = study.proposed.record.site == self._state.key and not self._has_started(study.proposed.id)
+            if is_undecided and (conclusion := conclude_proposal(study, now_s)):
                 yield self._sign(conclusion)
 
         missing_changes = self._state.federation.changes[len(board.federation.changes) :]
         if missing_changes and board.federation.newest.find_card(self._state.key):
             yield self._sign(missing_changes[0])
+
+    def _has_started(self, study_id: bytes) -> bool:
+        """Return whether the site has used a Start of a study. It then signs no other, whatever the board shows."""
+        participation = self._state.find(study_id)
+        return participation is not None and participation.proof is not None
 
     def _copy_proposals(self, board: Board) -> None:
         """Save each proposal on the board in the site's public folder, for commands, and its common examples."""
@@ -647,8 +680,8 @@ class SiteService:
         state = self._state
         board_or_empty = board or build_board(state.federation)
 
-        # The views of the studies are cached until one of their inputs changes.
-        cache_key = (site.policy, site.checks, state, board, self._outcomes.outcomes)
+        # The views of the studies are cached until one of their inputs changes. Ignored records change none.
+        cache_key = (site.policy, site.checks, state, board_or_empty.seen, self._outcomes.outcomes)
         if cache_key != self._views_cache_key:
             self._views = self._describe_studies(site, board_or_empty)
             self._views_cache_key = cache_key
@@ -672,6 +705,7 @@ class SiteService:
             other_versions=list_other_versions(state, board_or_empty),
             changes=describe_changes(board_or_empty),
             ignored={str(defect): count for defect, count in board_or_empty.ignored.items()},
+            ignored_by={board_or_empty.get_name(key): len(items) for key, items in board_or_empty.refusals.items()},
             answers=self._answers,
             problems=(
                 *self._list_problems(site, board_or_empty, now_s),
@@ -710,7 +744,7 @@ class SiteService:
         if outcome is None:
             return view
         changes = {
-            "model": find_reported_model(outcome.reports),
+            "model": outcome.reported_model,
             "reported": tuple(sorted(outcome.reports)),
             "awaited": outcome.awaited,
             "ignored": tuple(map(str, outcome.ignored)),
@@ -756,6 +790,7 @@ class SiteService:
             yield f"The site cannot exchange heartbeats, so it appears offline: {links.presence.problem}"
         yield from self._runner.list_refusals()
         yield from links.monitor.list_warnings()
+        yield from _list_misconduct(self._state, board)
 
         if problem := find_unknown_consent(self._state, board):
             yield f"The site consents to nothing, because {problem}."
@@ -825,6 +860,25 @@ class SiteService:
         self._logged_messages = set(levels_by_message)
 
 
+def _list_misconduct(state: SiteState, board: Board) -> Iterator[str]:
+    """Yield a sentence for each member that floods the board, and for each running study with two Starts."""
+    for key in filter(board.is_muted, board.refusals):
+        yield (
+            f"{board.get_name(key)} has flooded the board with invalid records, so its proposals, starts and reports "
+            "are dropped until the members change; remove it or renew any card with: flobc federation change"
+        )
+
+    for participation in state.participations:
+        study = board.studies.get(participation.study)
+        if participation.end or participation.proof is None or study is None or study.started is None:
+            continue
+        if study.started.start.digest != participation.proof.start.digest:
+            yield (
+                f"{study.proposed.proposer} has started the study {participation.name} twice, and the board shows the "
+                f"other start; leave it with: flobc study decline {participation.name} --reason TEXT"
+            )
+
+
 def _list_news(overview: Overview) -> Iterator[tuple[str, int]]:
     """Yield all that the log says about an overview: each message with its level."""
     for problem in overview.problems:
@@ -834,6 +888,11 @@ def _list_news(overview: Overview) -> Iterator[tuple[str, int]]:
         yield f"{overview.name} has read the board of {overview.federation.newest.name}", logging.INFO
     for defect in overview.ignored:
         yield f"the board has {defect} records, which are ignored", logging.WARNING
+    for name in overview.ignored_by:
+        yield f"the board ignores records that {name} has signed", logging.WARNING
+    for name, member in overview.members.items():
+        if member.is_flooding:
+            yield f"heartbeats that {name} has signed flood their topic", logging.WARNING
     for name in overview.list_offline(overview.members):
         yield f"the member {name} is offline", logging.WARNING
 

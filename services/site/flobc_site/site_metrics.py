@@ -11,6 +11,9 @@ def set_metrics(meter: Meter, overview: Overview) -> None:
     meter.set("flobc_site_problems", len(overview.problems))
     for defect, count in overview.ignored.items():
         meter.set("flobc_site_ignored_records", count, defect=defect)
+    meter.clear("flobc_site_ignored_signed_records")
+    for name, count in overview.ignored_by.items():
+        meter.set("flobc_site_ignored_signed_records", count, member=name)
 
     meter.clear("flobc_site_studies")
     meter.clear("flobc_site_study_condition")

@@ -11,7 +11,7 @@ import pytest
 from flobc.adapters.filesystem.key_files import encode_key
 from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.learning.privacy.accountant import compute_epsilon
-from flobc.protocol.encoding import encode
+from flobc.protocol.encoding import decode, encode
 from flobc.protocol.messages import UpdateHeader
 from flobc.runtime.credentials import KafkaAccess
 from flobc.studies.rules.checks import Finding
@@ -21,9 +21,10 @@ from flobc.studies.site.doctor_checks import examine_site
 from flobc.studies.site.requests import Approve, CheckAgain, Decline, RestoreAccount, StartNow, encode_request
 from flobc.studies.site.study_folder import KEPT_UPDATES, PROGRESS, RESULT, StudyFolder
 from flobc.study_proof.federation import build_next_version
-from flobc.study_proof.records import Status, Stop, sign_record
+from flobc.study_proof.records import BoardRecord, Start, Status, Stop, sign_record
 from flobc_site.jobs import MAX_ATTEMPTS
 from flobc_site.nodes import DATA_RECHECK_S, DEPARTURE_GRACE_S, MAX_SILENCE_S, MAX_STARTS, RESTART_S
+from flobc_site.publisher import MISSING_AFTER_S
 from tests.support.certificates import build_authority, build_tls
 from tests.support.memory_sites import STANDING, memory_sites
 from tests.support.scraping import add_up, scrape
@@ -509,3 +510,64 @@ def test_an_approval_does_not_cover_a_warning_that_comes_after_it(asking):
     assert (site.get_view().waits_for, site.get_view().check.findings[0].sentence) == ("steward", "Old.")
     site.ask(Approve(digest))
     assert site.get_answer() == "consented"
+
+
+def read_records(sites):
+    return [decode(BoardRecord, entry.value) for entry in sites.broker.open("board").read(0)]
+
+
+def test_a_lost_board_gets_a_running_study_back_with_its_one_start(standing):
+    """STUDY-33. The operator shows only the proposal, and the deadline passes."""
+    digest = standing.propose()
+    proposal, *later = read_records(standing)
+    (start,) = (record for record in later if record.kind == "Start")
+    standing.now_s += 2000
+    standing.replace_board([encode(proposal)])
+    assert {record for record in read_records(standing) if record.kind in ("Start", "Stop")} == {start}
+
+    standing.replace_board([])
+    assert standing["south"].ask(Decline(digest, "Ethics")) == ""
+    assert standing["east"].get_answer(site="south") == "withdrawn: Ethics"
+
+
+def test_a_site_says_that_the_board_drops_its_record(asking):
+    """STUDY-33."""
+    digest = asking.propose()
+    south = asking["south"]
+    south.link.publish = lambda _: None
+    south.ask(Approve(digest))
+    assert south.overview.problems == ()
+
+    asking.settle(MISSING_AFTER_S)
+    assert "The board lacks the Consent of the study relapse" in south.overview.problems[0]
+    del south.link.publish
+    asking.settle()
+    assert south.overview.problems == ()
+
+
+def test_a_site_names_a_proposer_that_has_started_its_study_twice(standing):
+    """STUDY-30."""
+    digest = standing.propose()
+    proposal, *later = read_records(standing)
+    consents = sorted({record for record in later if record.kind == "Consent"}, key=lambda record: record.site)
+    consents.remove(next(record for record in consents if record.site == standing["west"].overview.key))
+    identity = standing["north"].directory.load_secrets().identity
+    second_start = sign_record(identity, standing.federation.id, Start(digest, tuple(consents)))
+
+    standing.replace_board([encode(proposal), encode(second_start)])
+    assert "north has started the study relapse twice" in standing["south"].overview.problems[0]
+
+
+def test_a_member_that_floods_the_board_is_named(asking, monkeypatch):
+    """STUDY-32."""
+    monkeypatch.setattr("flobc.studies.rules.board.QUOTA_BYTES", 80_000)
+    identity = asking["west"].directory.load_secrets().identity
+    for seed in range(3):
+        record = sign_record(identity, asking.federation.id, asking.build_proposal("No name", seed=seed))
+        asking.broker.open("board").append(b"", encode(record))
+    asking.settle()
+
+    findings = " ".join(message for _, message in list_findings(asking["south"]))
+    assert "west has flooded the board" in findings
+    assert "signed by west (3)" in findings
+    assert add_up(scrape(asking["south"].metrics), "flobc_site_ignored_signed_records", member="west") == 3

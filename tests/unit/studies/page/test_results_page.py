@@ -260,3 +260,14 @@ def test_invalid_figures(old, new):
     """RESULTS-2."""
     with pytest.raises(DataError, match="malformed"):
         parse_figures(draw_figures("binary", 100).model_dump_json().replace(old, new, 1))
+
+
+def test_a_site_that_alone_decides_the_pooled_result_is_named():
+    """RESULTS-21. The liar only has to state many patients."""
+    honest = [draw_figures("binary", 300, 0.5, seed) for seed in (1, 2, 3)]
+    strong = draw_figures("binary", 300, 3)
+    liar = strong.model_copy(update={"performance": strong.performance.model_copy(update={"patients": 10**6})})
+
+    assert not any("depends on" in sentence for sentence in PerformanceSummary(gather(*honest)).list_cautions())
+    (caution,) = (text for text in PerformanceSummary(gather(*honest, liar)).list_cautions() if "depends on" in text)
+    assert "the report of s3, which states 1,000,000 of the 1,000,900 patients" in caution

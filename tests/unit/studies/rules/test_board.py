@@ -45,7 +45,7 @@ PRIVATE = build_proposal(noise=1_000_000).genesis
 def require_ignored(board, data, defect, words=""):
     after = apply_record(board, data)
     assert words in after.last_problem
-    assert replace(after, last_problem=None) == replace(board, ignored={defect: 1})
+    assert replace(after, refusals=board.refusals, last_problem=None) == replace(board, ignored={defect: 1})
 
 
 def with_params(**changes):

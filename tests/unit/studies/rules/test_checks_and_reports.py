@@ -267,7 +267,7 @@ def test_only_the_proposer_stops_a_study_and_no_report_prevents_it():
     sites = Sites(STANDING)
     sites.propose(build_proposal())
     study = sites.conclude()
-    stop = Stop(study.proposed.id, "Wrong label")
+    stop = Stop(study.proposed.id, "Wrong label", study.started.start.digest)
     assert "only its proposer" in apply_record(sites.board, encode(sign("south", stop))).last_problem
     sites.publish(sign("south", report(study)))
     sites.publish(sign("north", stop))
@@ -308,7 +308,8 @@ def test_one_early_report_names_no_model_of_the_federation():
     later = sign("north", start_from(build_description()))
     sites.publish(sign("north", report(study)))
     assert "have not reported this model" in str(apply_record(sites.board, encode(later)).last_problem)
-    sites.publish(sign("south", report(study)))
+    for name in ("south", "west"):
+        sites.publish(sign(name, report(study)))
     sites.publish(later)
 
 

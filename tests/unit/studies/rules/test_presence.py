@@ -82,3 +82,21 @@ def test_only_the_members_own_valid_heartbeat_counts(network):
     assert network.run(0).state == "offline"
     network.deliver(encode(sign_record(KEYS["south"], FEDERATION.id, body)))
     assert network.run(0) == MemberPresence("online", "7.0", None, PROTOCOL_VERSION)
+
+
+def test_a_flood_of_heartbeats_names_their_signer_and_leaves_it_online(network):
+    """STUDY-32."""
+    assert not network.run(2 * OFFLINE_S).is_flooding
+    of_south = next(record for record in network.sent if decode(BoardRecord, record).site == KEYS["south"].public_key)
+    network.deliver(*[of_south] * 50)
+    south = network.run(1)
+    assert (south.state, south.is_flooding) == ("online", True)
+
+
+def test_invalid_heartbeat_that_is_too_long(network):
+    """STUDY-32."""
+    nonce = decode_body(Heartbeat, decode(BoardRecord, network.sent[0])).nonce
+    for num_nonces, state in ((1_000, "unknown"), (512, "online")):
+        heartbeat = Heartbeat(bytes(32), 0, __version__, (nonce,) * num_nonces)
+        network.deliver(encode(sign_record(KEYS["west"], FEDERATION.id, heartbeat)))
+        assert network.sites["north"].describe_members(FEDERATION, network.clocks["north"])["west"].state == state
