@@ -229,7 +229,12 @@ def preview_figures(proposal: Proposal, sample: Sample) -> SiteFigures | None:
 
 
 def _choose_min_sites(terms: Terms, training_cards: list[Card], *, is_masked: bool) -> int:
-    """Return the fewest sites with which the study may start: the researcher's number, or else a default."""
+    """Return the fewest sites with which the study may start: the researcher's number, or else a default.
+
+    >>> terms = Terms("risk", "Risk", "patients", 0)
+    >>> [_choose_min_sites(terms, [None] * num_sites, is_masked=False) for num_sites in (2, 4, 5, 10)]
+    [2, 3, 4, 7]
+    """
     if not terms.is_training:
         default = 1
     elif is_masked:

@@ -7,7 +7,7 @@ import pytest
 from flobc.protocol.blocks import Closing
 from flobc.protocol.consensus.presence import GRACE_STEP
 from flobc.protocol.messages import Fault, Status
-from flobc.protocol.sync_schemes import SCHEMES, get_timer_ms
+from flobc.protocol.sync_schemes import SCHEMES, count_needed, get_timer_ms
 from tests.support.dialogue import Chain, build_params, identity
 from tests.support.masked_chain import MaskedChain
 from tests.support.reconfiguration import ChangingChain
@@ -128,17 +128,16 @@ def test_a_plan_continues_a_chain_that_has_lost_too_many(removes: bool) -> None:
 
 
 def test_the_broker_cannot_shrink_the_pool_of_a_sample_to_its_own_trainers() -> None:
-    """SYNC-31: it lets through the three that it owns, and four others only in rounds that draw all."""
-    chain = start(participation_ppm=200_000, liveness_rounds=1)
-    own_steps = 0
-    for _ in range(24):
-        drawn = list_drawn(chain)
-        if not offer(chain, *(trainer for trainer in drawn if trainer < 3)):
-            assert len(drawn) == 10
-            assert not offer(chain, 3, 4, 5)
-            assert offer(chain, 6)
-        own_steps += 0 < len(chain.commit().accepted) < 7
-    assert own_steps <= 4  # two of seven are both its own in one sample of seven
+    """SYNC-31: it lets the fewest updates through, its own first, so that the others lose their places."""
+    chain = start(participation_ppm=600_000)
+    sizes = []
+    for _ in range(8):
+        due = list_due(chain)
+        assert offer(chain, *due[: count_needed(chain.state.params.sync, len(due))])
+        sizes.append(len(chain.commit().accepted))
+
+    assert min(sizes) >= 4, "a sample of six tenths of seven trainers has five, and needs four"
+    assert 7 in sizes, "a round has drawn all trainers"
 
 
 def test_a_sample_that_has_all_trainers_needs_their_attendance_even_if_one_joins() -> None:
