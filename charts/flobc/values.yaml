@@ -120,7 +120,7 @@ trainers:
   # The number of pods; null means the trainers' part by `ratio`, or else the pods of `groups` or `data.parties`, or 2.
   replicas: null
   # Some of these pods with their own settings, each {name, replicas}, and optionally resources, nodeSelector, tolerations,
-  # affinity, priorityClassName and runtimeClassName. For experiments also `attack`, such as "gaussian:std=0.05", and
+  # affinity, priorityClassName and runtimeClassName. For experiments also `attack`, such as "sign_flip", and
   # `slowdown`, such as 4 for trainings that take four times as long.
   groups: []
   # The number of trainers per pod; they share connections and the model. It is fixed for the life of a chain.

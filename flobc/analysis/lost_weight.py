@@ -31,7 +31,7 @@ _LIMIT = 1 / 3
 Trainers with few classes often get only half of theirs, and the other trainers with these classes make up for it.
 """
 _SITE_LIMIT = 0.6
-"""The same for a site, whose data no other trainer has. Ordinary sites kept 0.95, and rotated ones about half."""
+"""The same for a site, whose data no other trainer has. Unusual sites that lost five points kept less."""
 
 Cause = Literal["low_trust", "low_score", "fault", "duplicate", "shortened", "late", "rule"]
 _REJECTIONS: dict[Reason, Cause] = {

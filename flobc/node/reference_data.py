@@ -81,19 +81,22 @@ def _fill_classes(shard: Examples, common: CommonExamples) -> list[Indices]:
     """Return the rows of each class of ``common``. Rows from ``len(shard)`` on are those of the common examples."""
     own_labels = shard.labels.ravel()
     common_labels = common.examples.labels.ravel()
-    fewest = EXAMPLES_PER_CLASS if _lacks_class(shard, common) else 0
+    # A validator that has all classes has not tested the common examples, so it takes none.
+    min_per_class = EXAMPLES_PER_CLASS if _lacks_class(shard, common) else 0
 
     rows_by_class = []
     for label in common.classes:
         own_rows = np.flatnonzero(own_labels == label)
         common_rows = len(shard) + np.flatnonzero(common_labels == label)
-        rows_by_class.append(np.concatenate([own_rows, common_rows[: max(0, fewest - len(own_rows))]]))
+        rows_by_class.append(np.concatenate([own_rows, common_rows[: max(0, min_per_class - len(own_rows))]]))
     return rows_by_class
 
 
 def _draw(shard: Examples, common: CommonExamples, rows_by_class: list[Indices], count: int, seed: int) -> Examples:
     """Return a sample of about ``count`` of these rows, in random order, in which classes have the agreed shares."""
     rng = np.random.default_rng(seed)
+
+    # The sample comes from a pool, in which each class is repeated or cut until it has its share.
     size = max(len(shard), len(common.examples))
     repeated_rows = [
         np.resize(rng.permutation(class_rows), max(1, round(share * size)))

@@ -8,6 +8,7 @@ update by how far this training continues it or undoes it. This module answers t
   Once a model has converged, all effects are small, and their signs follow from the few examples that a validator has.
   So the chain remembers how large effects once were, and harm far below that is *noise*, not evidence.
 - *May the block take this step?* ``is_regression`` compares the model's loss with the losses of the last rounds.
+  ``has_overshot`` is the stricter test for a step with the server's momentum.
 
 Up to a third of the validators may lie. So every number here lies between two honest validators' numbers.
 
