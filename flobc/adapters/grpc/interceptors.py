@@ -46,7 +46,7 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  #
             except ShareExceeded as error:
                 status = (grpc.StatusCode.RESOURCE_EXHAUSTED, str(error))
             except DecodeError:
-                status = (grpc.StatusCode.INVALID_ARGUMENT, "The request is malformed; see proto/flobc/v1.")
+                status = (grpc.StatusCode.INVALID_ARGUMENT, "The request is no valid message of this call.")
             # Sending the status may block. So it comes after the error is gone, whose frames hold the answer.
             return await context.abort(*status)
 

@@ -60,7 +60,7 @@ class Publisher:
                 subject = f"the {record.kind} of the study {study_name}" if study_name else f"a {record.kind}"
                 problems.append(
                     f"The board lacks {subject}, which this site keeps sending; ask Kafka's operator whether it drops "
-                    "records, and see which ones the board ignores with: flobc site doctor"
+                    "records, and see which ones the board ignores with: flobc doctor"
                 )
         return problems
 

@@ -354,13 +354,13 @@ def test_the_schema_describes_every_key() -> None:
 
 
 def test_every_key_is_used() -> None:
-    """A key's last two names occur in some template, or what holds it is handed on as a whole."""
+    """Some template reads each key or maps it to an option, or what holds it is handed on as a whole."""
     templates = "".join(path.read_text() for path in (CHART / "templates").rglob("*.*"))
     schema = load_schema()
     for path, description in list_schemas(schema):
         key = path.rpartition("/")[2]
         if "properties" not in description and key != "global":
-            assert f".{key}" in templates or f'"{key}"' in templates, path
+            assert any(use in templates for use in (f".{key}", f'"{key}"', f"\n{key}: --")), path
 
 
 @pytest.mark.slow
