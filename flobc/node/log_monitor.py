@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
 
@@ -15,6 +16,7 @@ from flobc.ports.topics import Entry
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import Step
 from flobc.protocol.roles.log_divergence import (
+    CHECKED_BLOCKS,
     Dissent,
     Reading,
     SplitSeals,
@@ -25,8 +27,11 @@ from flobc.protocol.roles.log_divergence import (
     note_rejected,
 )
 
-ReadAgain = Callable[[Reading, int, Callable[[Reading], None]], None]
-"""Continues a reading with what the broker has now below an offset, and passes the result to a function on the loop."""
+ReadAgain = Callable[[Reading, int, Callable[[Reading | None], None]], None]
+"""Continues a reading with what the broker has now below an offset, and passes the result to a function on the loop.
+
+The result is None if the first of these records were deleted as old.
+"""
 
 
 class LogMonitor:
@@ -36,8 +41,12 @@ class LogMonitor:
         follower: Gets the records. It must not get any in another way.
         scheduler: Runs the timers.
         read_again: Reads a part of the log a second time.
-        on_mismatch: Called if that gives other records. The node must then start again from its checkpoint.
+        on_mismatch: Called if that gives other records. The node must then start again, from a checkpoint that
+            is not after ``first_checked_offset``.
         on_issue: Called with the reason why the node cannot continue, and with None when a block has come after all.
+
+    Attributes:
+        has_mismatch: Whether ``on_mismatch`` was called.
     """
 
     def __init__(
@@ -55,6 +64,7 @@ class LogMonitor:
         self._on_mismatch = on_mismatch
         self._on_issue = on_issue
 
+        self.has_mismatch = False
         self._issue: str | None = None
         self._is_reading_again = False
         self.start_again()
@@ -70,10 +80,15 @@ class LogMonitor:
     def start_again(self) -> None:
         """Begin at the follower's offset. Call this after the follower has started again."""
         self._reading = Reading(self._follower.offset)
-        # The newest block proves the log up to the record that closed its round. The records after it are checked.
-        self._proved = self._reading
         self._closed = self._reading
+        # The readings at which the rounds of the newest blocks closed. A check begins at the oldest one.
+        self._closings = deque([self._reading], maxlen=CHECKED_BLOCKS)
         self._begin_height()
+
+    @property
+    def first_checked_offset(self) -> int:
+        """The offset at which a check begins."""
+        return self._closings[0].offset
 
     def take(self, entries: Iterable[Entry]) -> None:
         """Pass records to the follower, in the order of the log."""
@@ -98,7 +113,7 @@ class LogMonitor:
         self._closed = self._reading
 
     def _on_commit(self, _state: ChainState) -> None:
-        self._proved = self._closed
+        self._closings.append(self._closed)
         self._begin_height()
 
     def _on_refused(self, step: Step) -> None:
@@ -119,28 +134,35 @@ class LogMonitor:
         self._scheduler.call_later(min(self._check_at_ms - now_ms, first_delay_ms), self._on_timer)
 
     def _check(self) -> bool:
-        """Start to read the unproved records again, and return whether that was possible now."""
+        """Start to read the newest records again, and return whether that was possible now."""
         if self._is_reading_again or not self._follower.caught_up:
             return False
 
         self._is_reading_again = True
-        self._read_again(self._proved, self._reading.offset, partial(self._compare, self._proved, self._reading))
+        compare = partial(self._compare, self._closings[-1], self._reading)
+        self._read_again(self._closings[0], self._reading.offset, compare)
         return True
 
-    def _compare(self, start: Reading, first: Reading, second: Reading) -> None:
-        """Compare the first and the second reading of the records from ``start`` on."""
+    def _compare(self, last_closing: Reading, first: Reading, second: Reading | None) -> None:
+        """Compare the first and the second reading. ``last_closing`` was the newest one when the check began."""
         self._is_reading_again = False
-        if start is not self._proved:  # a block has come meanwhile
+        if last_closing is not self._closings[-1]:  # a block has come meanwhile
+            return
+        if second is None and len(self._closings) > 1:  # ledgers have deleted the oldest of these rounds
+            self._closings.popleft()
+            self._check()
             return
         if second == first:
             self._is_confirmed = True
             self._report()
             return
 
+        self.has_mismatch = True
         self._on_mismatch(
             LogLostError(
-                f"Kafka now has other records at the offsets {start.offset} to {first.offset - 1} of the log than it "
-                f"gave before, so this node's state after block {self._follower.state.height} may be wrong."
+                f"Kafka now has other records between the offsets {self.first_checked_offset} and {first.offset} of "
+                "the log than it gave before, so this node's state after block "
+                f"{self._follower.state.height} may be wrong."
             )
         )
 
@@ -162,7 +184,8 @@ def describe_dissent(state: ChainState, dissent: Dissent) -> str | None:
 
     return (
         f"other validators sign blocks after {state.height} that do not follow from its log, so Kafka shows them other "
-        "records; check that all nodes use the same Kafka. It continues by itself when it gets the same records."
+        "records; check that all nodes use the same Kafka. If this stays, move the chain to an empty log (`flobc docs "
+        "reconfiguration`)."
     )
 
 

@@ -64,7 +64,7 @@ def compute_log_pause_s(state: ChainState) -> float:
 class _SecondReading(NamedTuple):
     start: Reading
     end: int
-    done: Callable[[Reading], None]
+    done: Callable[[Reading | None], None]
 
 
 class TopicReader:
@@ -129,10 +129,10 @@ class TopicReader:
         self._choose = choose
         self._generation += 1
 
-    def read_again(self, start: Reading, end: int, done: Callable[[Reading], None]) -> None:
+    def read_again(self, start: Reading, end: int, done: Callable[[Reading | None], None]) -> None:
         """Read the log's records from ``start`` to below the offset ``end`` again, without passing them to ``take``.
 
-        ``done`` gets the resulting reading on the loop. Do not call this again before.
+        ``done`` gets the resulting reading on the loop, or None if the log begins later. Do not call this again before.
         """
         self._second_reading = _SecondReading(start, end, done)
 
@@ -157,7 +157,7 @@ class TopicReader:
                     self._seek(self._choose())
                     generation = newest_generation
                 if self._second_reading is not None:
-                    self._read_second_time(self._second_reading)
+                    self._answer(self._second_reading)
 
                 entries = self._read()
             except TransientError as error:
@@ -183,23 +183,28 @@ class TopicReader:
         self._topic.seek(positions)
         self._positions = dict(positions)
 
-    def _read_second_time(self, request: _SecondReading) -> None:
-        """Carry out ``read_again``, and return to the position of the first reading. The log has only partition 0."""
-        reading = request.start
-        self._topic.seek({0: reading.offset})
+    def _read_second_time(self, start: Reading, end: int) -> Reading | None:
+        """Return the result for ``read_again``, and go back to the first reading. The log has only partition 0."""
+        if start.offset < self._topic.starts().get(0, 0):
+            return None
+
+        reading = start
+        self._topic.seek({0: start.offset})
         try:
             # If the log has become shorter than ``end``, the reading ends early, and so differs.
-            while reading.offset < request.end <= self._topic.ends().get(0, 0):
-                if self._stopping.is_set():
-                    return
+            while reading.offset < end <= self._topic.ends().get(0, 0) and not self._stopping.is_set():
                 for entry in self._read():
-                    if reading.offset < request.end:
+                    if reading.offset < end:
                         reading = advance_reading(reading, entry.offset, entry.value)
         finally:
             self._topic.seek(self._positions)
+        return reading
 
-        self._second_reading = None
-        self._scheduler.post(partial(request.done, reading))
+    def _answer(self, request: _SecondReading) -> None:
+        reading = self._read_second_time(request.start, request.end)
+        if not self._stopping.is_set():  # an interrupted reading proves nothing
+            self._second_reading = None
+            self._scheduler.post(partial(request.done, reading))
 
     def _pause(self, entries: list[Entry]) -> None:
         """Wait for ``get_pause_s`` seconds after a batch, so that the next read returns more records.

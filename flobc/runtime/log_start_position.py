@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import hashlib
 import logging
+from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -25,6 +26,7 @@ from flobc.protocol.consensus.state import ChainState, build_initial_state
 from flobc.protocol.encoding import U32, U64, decode, encode
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
+from flobc.protocol.roles.log_divergence import CHECKED_BLOCKS
 from flobc.runtime.event_loop import EventLoop, Topics
 
 INTERVAL_MS = 10_000
@@ -193,6 +195,8 @@ class Snapshots:
         self._scheduler = loop.scheduler
         self._next_ms = 0
         self._newest: Snapshot | None = None
+        # At most one is saved for each block, so one of these is from before the blocks that CHAIN-55 checks.
+        self._recent: deque[Snapshot] = deque(maxlen=CHECKED_BLOCKS + 1)
 
     def get_checkpoint(self) -> Checkpoint | None:
         """Return the newest checkpoint, or None. Any thread may call this."""
@@ -209,6 +213,7 @@ class Snapshots:
 
         if snapshot is not None and snapshot.checkpoint.block.header.chain == chain:
             self._newest = snapshot
+            self._recent.append(snapshot)
         return self._newest
 
     def save(self, snapshot: Snapshot) -> None:
@@ -219,7 +224,22 @@ class Snapshots:
 
         self._next_ms = now_ms + INTERVAL_MS
         self._newest = snapshot
+        self._recent.append(snapshot)
         self._scheduler.submit("snapshot", lambda: self._write(snapshot), duration_ms=0, done=lambda _: None)
+
+    def roll_back(self, offset: int, log_start: int) -> None:
+        """Make the next start read the log from ``offset`` or earlier, as far as the log still has these records.
+
+        Call this after the loop has ended, so that no worker writes a newer snapshot.
+        """
+        usable = [snapshot for snapshot in self._recent if snapshot.checkpoint.offset >= log_start]
+        earlier = [snapshot for snapshot in usable if snapshot.checkpoint.offset <= offset]
+        if earlier:
+            self._write(earlier[-1])
+        elif log_start == 0:
+            self._path.unlink(missing_ok=True)
+        elif usable:
+            self._write(usable[0])
 
     def _write(self, snapshot: Snapshot) -> None:
         try:

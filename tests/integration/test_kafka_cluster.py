@@ -4,22 +4,31 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing, suppress
+from pathlib import Path
 
 import pytest
 from kafka.admin import KafkaAdminClient
+from kafka.errors import KafkaError
 
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, describe_replication, ensure_topic
+from flobc.chain.readers import open_chain
+from flobc.chain.run_directory import load_genesis
+from flobc.chain.verification import verify_chain
 from flobc.errors import TransientError
 from flobc.ops.doctor import check_copies, check_kafka
 from flobc.ops.polling import wait_until
 from flobc.ports.topics import get_topic_names
+from flobc.runtime.event_loop import UPDATE_PARTITIONS
 from tests.support.dialogue import build_genesis
 from tests.support.freezing import frozen
 from tests.support.kafka_cluster import KafkaCluster, running_cluster
+from tests.support.system import whole_system
 from tests.support.topics import keep_trying
 
 pytestmark = pytest.mark.slow
 LIMIT_S = 90
+UNCLEAN_ELECTION = 1
 
 
 @pytest.fixture(scope="module")
@@ -81,6 +90,48 @@ def test_a_record_is_not_acknowledged_before_it_has_its_copies(cluster: KafkaClu
             with pytest.raises(TimeoutError):
                 sent.result(1)
         sent.result()
+
+
+def test_the_chain_continues_after_an_unclean_election_has_lost_blocks(cluster: KafkaCluster, tmp_path: Path) -> None:
+    """CHAIN-21, CHAIN-22, CHAIN-55: a broker that has missed three blocks becomes the leader, while services run."""
+    settings = KafkaSettings(cluster.address)
+    with whole_system(tmp_path / "system", ledgers=1, kafka=cluster.address) as system:
+        names = get_topic_names(load_genesis(system.root))
+        system.wait_for_height(2)
+        wait_for_doctor(settings, names.log, "ok", "all in sync")
+        services = system.list_processes()
+
+        cluster.nodes[1].stop(LIMIT_S)
+        system.wait_for_blocks(3)
+        with closing(LedgerClient(system.plan.ledgers)) as ledger:
+            certified = ledger.get_head()
+        system.begin_rounds()
+        for broker in (2, 3):
+            cluster.nodes[broker].stop(LIMIT_S)
+
+        cluster.start(1)
+        partitions = {names.log: [0], names.updates: list(range(UPDATE_PARTITIONS))}
+        wait_until(lambda: elect_uncleanly(cluster, partitions), "broker 1 to lead", LIMIT_S)
+        cluster.start(2, 3)
+        system.report_recovery("unclean election", system.wait_for_blocks(3))
+
+        with closing(open_chain(system.root)) as reader:
+            report = verify_chain(reader, full=True)
+        assert report.height >= certified.height + 3
+        assert report.log_lost[0] < certified.height <= report.log_lost[-1] + 1, "the log has lost no whole block"
+        with closing(LedgerClient(system.plan.ledgers)) as ledger:
+            assert ledger.get_block(certified.height).header == certified.header
+        assert system.list_processes() == services
+
+
+def elect_uncleanly(cluster: KafkaCluster, partitions: dict[str, list[int]]) -> bool:
+    """Ask Kafka to make broker 1 the leader although it is not in sync, and return whether it leads all partitions."""
+    address = cluster.address.split(",")[0]
+    with suppress(KafkaError), closing(KafkaAdminClient(bootstrap_servers=address)) as admin:
+        admin.elect_leaders(UNCLEAN_ELECTION, partitions)
+        topics = admin.describe_topics(list(partitions))
+        return {partition["leader_id"] for topic in topics for partition in topic["partitions"]} == {1}
+    return False
 
 
 def test_a_partition_without_a_leader_is_waited_for(cluster: KafkaCluster) -> None:

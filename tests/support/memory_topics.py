@@ -73,6 +73,12 @@ class MemoryBroker:
         with self._lock:
             self._logs[name].partitions[partition].forget(before)
 
+    def replace(self, name: str, offset: int, value: bytes) -> None:
+        """Put another record in the place of one, as a broker does that has lost it and filled its offset again."""
+        with self._lock:
+            partition = self._logs[name].partitions[0]
+            partition.values[offset - partition.start] = (value, ())
+
     def delete(self, name: str) -> None:
         """Delete a topic. Opening the name again creates a new one."""
         with self._lock:

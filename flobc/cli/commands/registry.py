@@ -51,7 +51,8 @@ SECTIONS = {
         LazyCommand(
             "ops",
             "flobc.cli.commands.ops:ops",
-            "genesis | member | reconfigure | scale | build-image | load-test | kafka | rebuild-ledger",
+            "genesis | member | reconfigure | scale | build-image | load-test | kafka | rebuild-ledger | "
+            "continue-chain",
         ),
         LazyCommand("site", "flobc.cli.commands.site:site", "init | run | card | restore-account | log"),
         LazyCommand("federation", "flobc.cli.commands.federation:federation", "new | show | change | approve"),

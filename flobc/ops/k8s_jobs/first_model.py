@@ -11,9 +11,11 @@ from flobc.config.directories import get_data_directory
 from flobc.errors import UsageError
 from flobc.learning.task_api.capabilities import DataDependentTask, has_capability
 from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.learning.task_api.task import Vector
 from flobc.learning.tasks.registry import get_agreed_task
 from flobc.preparation.data_shards import find_source
 from flobc.preparation.genesis_builder import compute_first_model
+from flobc.protocol.genesis import Genesis
 
 
 def build_first_model(arguments: Sequence[str]) -> None:
@@ -27,15 +29,26 @@ def build_first_model(arguments: Sequence[str]) -> None:
     if models.get(genesis.initial_model) is not None:
         return
 
+    # A chain that continues another one begins with a trained model, which no seed gives.
+    stored_model = FileModels(get_data_directory() / "initial").get(genesis.initial_model)
+    if stored_model is not None and _is_first_model(genesis, stored_model):
+        models.put(genesis.initial_model, stored_model)
+        return
+
     seed = int(arguments[2])
     task = get_agreed_task(genesis.task, genesis.code)
     if has_capability(task, DataDependentTask):
         task.describe_with(find_source(get_data_directory(), seed))
     first_model = compute_first_model(task, genesis.model, seed)
 
-    if compute_model_digest(first_model, genesis.model.chunk_size) != genesis.initial_model:
+    if not _is_first_model(genesis, first_model):
         raise UsageError(
             f"With the seed {seed}, this machine computes another first model than the chain's; correct "
-            "chain.seed, or run validators on machines with the processor type on which the chain was created."
+            "chain.seed, or run validators on machines with the processor type on which the chain was created. If it "
+            "continues another chain, copy its folder initial to the data volume."
         )
     models.put(genesis.initial_model, first_model)
+
+
+def _is_first_model(genesis: Genesis, model: Vector) -> bool:
+    return compute_model_digest(model, genesis.model.chunk_size) == genesis.initial_model

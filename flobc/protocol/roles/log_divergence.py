@@ -2,7 +2,7 @@
 
 Theory of operation: a node that has missed one record computes other headers than its peers from then on. It may see
 their readys and reject them, but often the round stops before any validator sends one. So a node does not rely on the
-others. While no block comes, it reads the records since the round of its newest block again, and compares the two
+others. While no block comes, it reads the records of its last few blocks again, and compares the two
 ``Reading``s. They differ only if the broker has contradicted itself. So no validator and no replay can make a node
 start again.
 
@@ -27,6 +27,12 @@ from flobc.protocol.messages import Ready, Seal, get_record_type
 
 CHECK_MARGIN_MS = 10_000
 """A round without all its trainers takes its timeout and a little more. The first check comes this much later."""
+CHECKED_BLOCKS = 8
+"""A check goes back to the closing record of this many blocks.
+
+A certificate does not prove the log before it, because a whole quorum may have missed the same record. Ledgers then get
+no block, so trainers stop within a few rounds.
+"""
 LONGEST_CHECK_DELAY_MS = 600_000
 """The time between checks doubles up to this, because a chain may also stand still for good reasons."""
 

@@ -119,6 +119,15 @@ class Pruner:
                 elif placed_checkpoint is not checkpoint:
                     checkpoints.put(placed_checkpoint)
 
+    def roll_back(self, offset: int) -> None:
+        """Delete the checkpoints after ``offset``, except one with which a pruned store begins (CHAIN-55)."""
+        checkpoints = self._stores.checkpoints
+        heights = checkpoints.list_heights()
+        for height in heights if self._stores.blocks.first <= 1 else heights[1:]:
+            checkpoint = checkpoints.get(height)
+            if checkpoint is not None and checkpoint.offset > offset:
+                checkpoints.drop(height)
+
     def wants(self, height: int) -> bool:
         """Return whether to store the checkpoint at this height."""
         return height % self._spacing == 0

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -302,6 +302,9 @@ class LedgerService:
             self._loop.run(on_stop=on_stop)
         finally:
             self._reader.stop(STOP_S)
+            if self._monitor.has_mismatch:  # its newest checkpoints may follow from the wrong records
+                with suppress(FlobcError):
+                    self._pruner.roll_back(self._monitor.first_checked_offset)
 
     def _start_again(self) -> None:
         """Read the log again from an earlier checkpoint, because the store has lost blocks."""

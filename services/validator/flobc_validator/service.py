@@ -28,7 +28,7 @@ from flobc.adapters.filesystem.atomic_files import remove_unfinished
 from flobc.adapters.filesystem.decryption_key_store import FileSecrets
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals, FileSteps
 from flobc.adapters.grpc import BlobClient, BlobServer
-from flobc.errors import LogLostError, UsageError
+from flobc.errors import FlobcError, LogLostError, UsageError
 from flobc.host.process_pool import PoolFactory
 from flobc.learning.user_code.plugins import require_rules
 from flobc.learning.user_code.task_code import validate_same_code
@@ -634,6 +634,10 @@ class ValidatorService:
             self._log_reader.stop(STOP_S)
             self._outbox.stop(STOP_S)
             self._updates_reader.stop(STOP_S)
+            if self._monitor.has_mismatch:  # its newest checkpoints may follow from the wrong records
+                with suppress(FlobcError, OSError):
+                    log_start = self._parts.topics.log.starts().get(0, 0)
+                    self._parts.snapshots.roll_back(self._monitor.first_checked_offset, log_start)
 
     def limit_steps(self, steps_per_model: int) -> None:
         """Start to delete old steps. Only the scorer loads the codec, and so knows how many are as large as a model."""

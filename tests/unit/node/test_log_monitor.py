@@ -21,7 +21,7 @@ from flobc.protocol.messages import Seal, encode_record, sign
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duty_types import Publish
 from flobc.protocol.roles.light_client import LightClient
-from flobc.protocol.roles.log_divergence import Reading, advance_reading, get_check_delay_ms
+from flobc.protocol.roles.log_divergence import CHECKED_BLOCKS, Reading, advance_reading, get_check_delay_ms
 from tests.support.dialogue import build_joint_params, digest
 from tests.support.memory_topics import MemoryBroker
 from tests.support.reconfiguration import ChangingChain
@@ -34,6 +34,7 @@ class Node:
 
     def __init__(self, chain: ChangingChain) -> None:
         self.log = chain.log
+        self.log_start = 0
         self.clock = VirtualScheduler(ThreadPoolExecutor(1))
         self.follower = LiveFollower(MemoryBroker().open("log"), build_initial_state(chain.genesis), self.clock)
         self.follower.expect({})
@@ -45,8 +46,12 @@ class Node:
             self.follower, self.clock, self.read_again, on_mismatch=self.mismatches.append, on_issue=self.issues.append
         )
 
-    def read_again(self, reading: Reading, end: int, done: Callable[[Reading], None]) -> None:
+    def read_again(self, reading: Reading, end: int, done: Callable[[Reading | None], None]) -> None:
         self.checks.append(reading.offset)
+        if reading.offset < self.log_start:
+            self.clock.post(functools.partial(done, None))
+            return
+
         for offset in range(reading.offset, min(end, len(self.log))):
             reading = advance_reading(reading, offset, self.log[offset])
         self.clock.post(functools.partial(done, reading))
@@ -96,18 +101,36 @@ def test_a_wrong_reading_is_noticed_although_no_validator_gets_as_far_as_a_ready
     assert "after block 1 may be wrong" in str(node.mismatches[0])
 
 
-def test_a_chain_that_rests_is_checked_ever_more_rarely_and_only_from_its_last_round() -> None:
+def test_a_chain_that_rests_is_checked_ever_more_rarely_and_only_for_its_last_blocks() -> None:
     chain = ChangingChain()
-    chain.play_round()
-    chain.close_round()
-    closing_offset = len(chain.log)
-    chain.commit()
+    closing_offsets = []
+    for _ in range(CHECKED_BLOCKS + 1):
+        chain.close_round()
+        closing_offsets.append(len(chain.log))
+        chain.commit()
     node = Node(chain)
     node.read()
 
     node.wait(HOUR_MS)
-    assert (node.mismatches, node.issues, set(node.checks)) == ([], [], {closing_offset})
+    assert set(node.checks) == {closing_offsets[1]}
     assert 6 <= len(node.checks) <= 12
+
+    node.log_start = closing_offsets[-2]  # as if ledgers had deleted old records
+    node.wait(HOUR_MS)
+    assert (node.mismatches, node.issues, node.checks[-1]) == ([], [], node.log_start)
+
+
+def test_a_certificate_does_not_prove_a_reading() -> None:
+    """A quorum has missed the same record, and has certified blocks that no other reader of the log reaches."""
+    chain = ChangingChain()
+    for _ in range(3):
+        chain.play_round()
+    node = Node(chain)
+    node.read()
+    chain.log[1] = chain.log[2]
+
+    node.wait(get_check_delay_ms(chain.state, num_checks=0))
+    assert (len(node.mismatches), node.monitor.first_checked_offset) == (1, 0)
 
 
 def test_neither_a_liar_nor_replays_make_a_node_read_again() -> None:

@@ -12,6 +12,8 @@ import pytest
 from flobc.errors import LogLostError
 from flobc.ops.doctor import check_health_issues
 from flobc.ports.topics import Entry
+from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.messages import VoteBatch, get_record_type
 from flobc.runtime import log_mismatch
 from flobc.runtime.event_loop import EventLoop, Topics
@@ -62,6 +64,33 @@ def test_two_validators_and_a_ledger_miss_a_record(
         simulation.start_validator(index)
     simulation.start_ledger()
     simulation.wait_for_height(2)
+
+
+def test_services_start_again_from_before_a_record_that_a_certified_block_has_passed(
+    simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """CHAIN-22: validators then restore their block, so that a reader of the whole log reaches it too."""
+    monkeypatch.setattr("flobc.node.log_monitor.get_check_delay_ms", lambda *_, **__: 200)
+    monkeypatch.setattr("flobc.runtime.log_start_position.INTERVAL_MS", 0)
+    monkeypatch.setattr("flobc_ledger.pruning.SPACING", 1)
+    simulation.pause_at(3)
+    simulation.start()
+    simulation.wait_for_height(3)
+    wait_until(lambda: bool(simulation.checkpoints.list_heights()), "a ledger's checkpoint")
+
+    services = [thread for thread, _ in simulation.validators.values()] + simulation.others
+    simulation.validators.clear()
+    simulation.others = []
+    simulation.broker.replace("log", 0, b"another record")
+    wait_until(lambda: all(isinstance(service.error, LogLostError) for service in services), "the mismatch")
+    assert not simulation.checkpoints.list_heights()
+
+    for index in range(4):
+        simulation.start_validator(index)
+    simulation.start_ledger()
+    simulation.advance_to(5)
+    *_, last_step = fold_log(build_initial_state(simulation.genesis), simulation.read_log())
+    assert last_step.after.height == 5
 
 
 def read_gauge(loop: EventLoop) -> str:

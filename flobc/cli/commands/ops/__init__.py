@@ -18,6 +18,9 @@ SECTIONS = {
     ),
     "Repair": (
         LazyCommand("rebuild-ledger", f"{__name__}.recovery:rebuild_ledger", "Restore a ledger's store in Redis"),
+        LazyCommand(
+            "continue-chain", f"{__name__}.continuation:continue_chain", "Begin a new chain from one that has ended"
+        ),
     ),
 }
 

@@ -1,0 +1,131 @@
+"""Continue a chain that has ended as a new one, from its last certified model (``flobc ops continue-chain``).
+
+The new genesis has the members, params and training settings that were in force. It follows from the old chain alone,
+so operators who each run the command get the same chain id. Keys can stay, because each signature names its chain.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import shutil
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.adapters.filesystem.stores import FileModels
+from flobc.chain.local_system_directory import SHARDS_FILE, load_plan, save_plan
+from flobc.chain.named_code import mark_own
+from flobc.chain.readers import ChainReader
+from flobc.chain.run_directory import MARKER, SITE_NODES
+from flobc.chain.seeded_keys import SEEDED_NOISE_SALT, SEEDED_SALT
+from flobc.chain.state_replay import replay_core
+from flobc.errors import UsageError
+from flobc.learning.task_api.common_examples import FILE_NAME as COMMON_EXAMPLES_FILE
+from flobc.learning.task_api.task import Vector
+from flobc.model_export.export import read_model
+from flobc.protocol.blocks import Header, compute_header_digest
+from flobc.protocol.consensus.node_names import get_names
+from flobc.protocol.consensus.state import CoreState, decode_state
+from flobc.protocol.encoding import encode, tagged
+from flobc.protocol.genesis import Genesis, validate_genesis
+from flobc.protocol.names import is_valid_name
+
+
+@dataclass(frozen=True)
+class Continuation:
+    """A new chain.
+
+    Attributes:
+        genesis: Its block 0.
+        model: Its first model, of shape (D,).
+        height: The height of the old chain's block that certified this model.
+        num_left: How many of its trainers had left the old chain. The new chain expects them again.
+    """
+
+    genesis: Genesis
+    model: Vector
+    height: int
+    num_left: int
+
+
+def build_continuation(reader: ChainReader) -> Continuation:
+    """Return the chain that continues from a chain's newest certified block.
+
+    Raises:
+        UsageError: If the chain is a study's.
+        FlobcError: If the block is not certified, or its model or state is missing.
+    """
+    old_genesis = reader.genesis
+    if reader.study_proof is not None:
+        raise UsageError(
+            "A study's chain needs the consent of its sites. Export its model with flobc model export --out FOLDER, "
+            "and propose a new study with --start-from FOLDER."
+        )
+
+    header, core = _read_head(reader)
+    configuration = reader.find_configuration()
+    trainers = tuple(sorted(core.trainers))
+    members = {*configuration.validators, *trainers}
+    # A name such as lab#2 is only a claim, which a genesis cannot hold.
+    names = {key: name for key, name in get_names(old_genesis, core).items() if key in members and is_valid_name(name)}
+
+    salt = hashlib.sha256(tagged("Continuation", compute_header_digest(header))).digest()
+    if old_genesis.salt in (SEEDED_SALT, SEEDED_NOISE_SALT):  # the new chain's keys are as easy to guess
+        salt = old_genesis.salt
+
+    genesis = replace(
+        old_genesis,
+        salt=salt,
+        initial_model=header.model,
+        validators=configuration.validators,
+        trainers=trainers,
+        params=configuration.params,
+        training=configuration.training,
+        names=names,
+    )
+    validate_genesis(genesis)
+
+    num_left = sum(entry.status.has_left for entry in core.trainers.values())
+    return Continuation(genesis, read_model(reader), header.height, num_left)
+
+
+def _read_head(reader: ChainReader) -> tuple[Header, CoreState]:
+    """Return the newest header, whose certificate is checked, and the core state to which it commits."""
+    if reader.height == 0:
+        state = reader.begin()
+        return state.head.header, state.core
+
+    block = reader.require_block(reader.height)
+    reader.light_client.require_certified(block.header, block.certificate)
+    stored_state = reader.state(block.header.state)
+    core = decode_state(stored_state, block.header.state) if stored_state else replay_core(reader, block.header)
+    return block.header, core
+
+
+def write_continuation(root: Path, continuation: Continuation) -> None:
+    """Write the genesis and the first model to a directory, as ``flobc ops genesis`` does."""
+    (root / "initial").mkdir(parents=True, exist_ok=True)
+    FileModels(root / "initial").put(continuation.genesis.initial_model, continuation.model)
+    write_atomically(root / "genesis", [encode(continuation.genesis)])
+
+
+def copy_system(old_root: Path, root: Path, height: int) -> None:
+    """Give a new chain the keys, settings and addresses of a system of ``flobc up``, but none of its nodes' data.
+
+    Args:
+        old_root: The system's directory.
+        root: The directory that ``write_continuation`` has written.
+        height: How many rounds the old chain has trained. The new system trains the rest.
+    """
+    plan = load_plan(old_root)
+    for role, index in plan.list_nodes():
+        (root / "nodes" / f"{role}-{index}").mkdir(parents=True, exist_ok=True)
+
+    keys = [path.relative_to(old_root) for path in sorted(old_root.glob("nodes/*/key"))]
+    for name in (*keys, SHARDS_FILE, SITE_NODES, COMMON_EXAMPLES_FILE, MARKER):
+        if (old_root / name).exists():
+            (root / name).parent.mkdir(exist_ok=True)
+            shutil.copy(old_root / name, root / name)  # with its mode, so that a key stays private
+
+    save_plan(root, replace(plan, rounds=max(1, plan.rounds - height) if plan.rounds else 0))
+    mark_own(root)
