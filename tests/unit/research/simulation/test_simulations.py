@@ -9,6 +9,7 @@ from flobc.errors import FlobcError
 from flobc.learning.data.partitioning import parse_scheme, split_examples
 from flobc.learning.task_api.task import DataSource
 from flobc.node.seeds import derive_seed
+from flobc.research.simulation.validators import VirtualValidator
 from tests.support.simulations import TINY, simulate_text
 
 BAP = "run: {trainers: 6, validators: 4, rounds: 6, sync: bap, majority_ratio: 60%, round_timeout: 5s}\n"
@@ -53,6 +54,21 @@ def test_bsp_waits_for_stragglers_and_bap_does_not() -> None:
     assert bap.virtual_ms < bsp.virtual_ms / 2
     assert max(row.block.max_staleness for row in bap.reports.values()) > 0
     assert min(row["training_ms"] for row in bap.trainers) * 9 < max(row["training_ms"] for row in bap.trainers)
+
+
+def test_validators_that_have_missed_a_record_are_not_called_missing(monkeypatch: pytest.MonkeyPatch) -> None:
+    take_record = VirtualValidator.take_record
+    deceived: list[VirtualValidator] = []
+
+    def lose_first_record_twice(validator: VirtualValidator, at_ms: int, offset: int, record: bytes) -> None:
+        if offset == 0 and len(deceived) < 2:
+            deceived.append(validator)
+        else:
+            take_record(validator, at_ms, offset, record)
+
+    monkeypatch.setattr(VirtualValidator, "take_record", lose_first_record_twice)
+    with pytest.raises(FlobcError, match="validator-0, validator-1 have missed a record of the log"):
+        simulate_text(TINY)
 
 
 def test_a_crashed_trainer_is_missing_until_it_returns() -> None:
