@@ -4,38 +4,37 @@ from __future__ import annotations
 
 import os
 import urllib.request
+from collections.abc import Iterable
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from flobc.errors import LogLostError
+from flobc.node.log_monitor import LogMonitor
 from flobc.ops.doctor import check_health_issues
 from flobc.ports.topics import Entry
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.messages import VoteBatch, get_record_type
 from flobc.runtime import log_mismatch
-from flobc.runtime.event_loop import EventLoop, Topics
+from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.log_mismatch import MismatchReport
 from tests.support.services import ServiceSimulation
 from tests.support.waiting import wait_until
 
 
-def hide_first_votes(topics: Topics, monkeypatch: pytest.MonkeyPatch) -> Topics:
-    """Make a reader of the log miss the first batch of votes, but only on its first reading."""
-    read = topics.log.read
-    hidden: list[Entry] = []
+class MisledMonitor(LogMonitor):
+    """Misses the first batch of votes, but only on its first reading."""
 
-    def read_with_gap(timeout_s: float) -> list[Entry]:
-        entries = read(timeout_s)
-        if not hidden:
-            hidden.extend([entry for entry in entries if entry.value[0] == get_record_type(VoteBatch)][:1])
-            return [entry for entry in entries if entry not in hidden]
-        return entries
+    has_missed = False
 
-    monkeypatch.setattr(topics.log, "read", read_with_gap)
-    return topics
+    def take(self, entries: Iterable[Entry]) -> None:
+        for entry in entries:
+            if not self.has_missed and entry.value[0] == get_record_type(VoteBatch):
+                self.has_missed = True
+            else:
+                super().take([entry])
 
 
 def test_two_validators_and_a_ledger_miss_a_record(
@@ -43,9 +42,9 @@ def test_two_validators_and_a_ledger_miss_a_record(
 ) -> None:
     """The other two validators check the log as often, and never start again."""
     monkeypatch.setattr("flobc.node.log_monitor.get_check_delay_ms", lambda *_, **__: 200)
-    open_topics = simulation.open_topics
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(simulation, "open_topics", lambda: hide_first_votes(open_topics(), monkeypatch))
+        for module in ("flobc_validator.service", "flobc_ledger.service"):
+            patch.setattr(f"{module}.LogMonitor", MisledMonitor)
         simulation.start_ledger()
         for index in (0, 1):
             simulation.start_validator(index)
