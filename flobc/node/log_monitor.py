@@ -65,6 +65,7 @@ class LogMonitor:
         self._on_issue = on_issue
 
         self.has_mismatch = False
+        self._has_checked_dissent: bool = False
         self._issue: str | None = None
         self._is_reading_again = False
         self.start_again()

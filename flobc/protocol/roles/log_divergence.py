@@ -60,7 +60,7 @@ def advance_reading(reading: Reading, offset: int, record: bytes) -> Reading:
 def get_check_delay_ms(state: ChainState, num_checks: int) -> int:
     """Return how long to wait for a block before the log is read again, after this many checks since the last block."""
     first_ms = state.params.sync.round_timeout_ms + CHECK_MARGIN_MS
-    return min(first_ms * 2**num_checks, max(first_ms, LONGEST_CHECK_DELAY_MS))
+    return min(first_ms << num_checks, max(first_ms, LONGEST_CHECK_DELAY_MS))
 
 
 @dataclass(frozen=True)
