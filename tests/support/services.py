@@ -146,7 +146,7 @@ class ServiceSimulation:
         self.rounds = 0
         self.pause_height = sys.maxsize
         self.min_interval_ms = 0
-        self.repeats_updates = False
+        self.keeps_updates = False
 
         # The services that run.
         self.validators: dict[int, tuple[Service, ValidatorService]] = {}
@@ -322,7 +322,7 @@ class ServiceSimulation:
                 updates,
                 follower,
                 loop,
-                pace=Pace(PausingStopHeight(loop.metrics, self), self.min_interval_ms, self.repeats_updates),
+                pace=Pace(PausingStopHeight(loop.metrics, self), self.min_interval_ms, self.keeps_updates),
                 monitors=monitors,
                 batching=BatchedTraining(engine, loop.scheduler) if batched else None,
             )

@@ -178,7 +178,7 @@ def _build_pace(chain: ServiceChain, settings: TrainerSettings, loop: EventLoop)
     return Pace(
         stop_height=StopHeight(loop.metrics, chain.limit_rounds(settings.rounds)),
         min_interval_ms=settings.min_interval_ms,
-        repeats_updates=not settings.keep_updates,
+        keeps_updates=settings.keep_updates,
     )
 
 
@@ -230,12 +230,12 @@ class Pace:
     Attributes:
         stop_height: The height from which they no longer train.
         min_interval_ms: The shortest time between the starts of two rounds.
-        repeats_updates: Whether to send updates again while the chain makes no progress, because Kafka deletes them.
+        keeps_updates: Whether Kafka keeps all updates, and so each copy of one.
     """
 
     stop_height: StopHeight
     min_interval_ms: int = 0
-    repeats_updates: bool = False
+    keeps_updates: bool = False
 
 
 class TrainerHost:
@@ -330,9 +330,7 @@ class TrainerHost:
         self._follower.start(on_block=self._on_block, on_publish=self._send_request)
 
         self._watch_topic()
-        kafka_retention_s = compute_updates_window_s(self._follower.state.params.sync)
-        if self._pace.repeats_updates and kafka_retention_s is not None:
-            self._repeat_updates(kafka_retention_s)
+        self._repeat_updates()
 
         try:
             self._loop.run(step=self._step, on_stop=self._on_stop)
@@ -450,21 +448,29 @@ class TrainerHost:
 
         self._loop.repeat(check, TOPIC_WATCH_MS)
 
-    def _repeat_updates(self, window_s: float) -> None:
-        """Send updates again while the chain makes no progress, because Kafka deletes them after ``window_s``.
+    def _repeat_updates(self) -> None:
+        """Send updates again while the chain makes no progress, because Kafka may have lost or deleted them.
 
-        Otherwise validators that return after a long outage would wait for them indefinitely.
+        A round needs most trainers, so it would otherwise wait for these updates indefinitely (SYNC-30). If Kafka keeps
+        all copies, the pauses double, so that a long stall does not fill its disk.
         """
-        delay_ms = int(1000 * max(SHORTEST_REPEAT_S, window_s / 2))
+        sync = self._follower.state.params.sync
+        window_s = compute_updates_window_s(sync)
+        is_kept = self._pace.keeps_updates or window_s is None
+        period_s = max(SHORTEST_REPEAT_S, sync.round_timeout_ms / 1000 if window_s is None else window_s / 2)
 
-        def repeat(last_height: int) -> None:
+        def repeat(last_height: int, num_stalled_periods: int) -> None:
             height = self._follower.state.height
-            if height == last_height and not self._pace.stop_height.is_reached(height):
+            is_stalled = height == last_height and not self._pace.stop_height.is_reached(height)
+            num_periods = num_stalled_periods + 1 if is_stalled else 0
+
+            is_power_of_two = num_periods.bit_count() == 1
+            if is_stalled and (is_power_of_two or not is_kept):
                 for trainer in self._trainers:
                     trainer.send_again()
-            self._loop.scheduler.call_later(delay_ms, lambda: repeat(height))
+            self._loop.scheduler.call_later(int(1000 * period_s), lambda: repeat(height, num_periods))
 
-        repeat(last_height=-1)  # no block has this height, so the first call only starts the timer
+        repeat(last_height=-1, num_stalled_periods=0)  # no block has this height, so this only starts the timer
 
     def _on_stop(self) -> None:
         """End the script's processes and leave the chain. The loop calls this before it waits for its workers."""

@@ -174,10 +174,10 @@ def test_what_strangers_write_changes_nothing(simulation: ServiceSimulation) -> 
 def test_updates_that_the_broker_dropped_are_sent_again(
     simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Validators that come back after a longer outage than the topic's retention still get what they wait for."""
+    """SYNC-30: the round needs these updates, also if Kafka was meant to keep them."""
     monkeypatch.setattr(trainer, "compute_updates_window_s", lambda _: 0.2)
     monkeypatch.setattr(trainer, "SHORTEST_REPEAT_S", 0.1)
-    simulation.repeats_updates = True
+    simulation.keeps_updates = True
     simulation.start_ledger()
     for index in range(3):
         simulation.start_trainer(index)

@@ -276,7 +276,6 @@ def test_the_same_update_is_sent_again_while_the_chain_stalls(
     """ROUND-2: the round waits for the other trainers, and Kafka would delete the update meanwhile."""
     monkeypatch.setattr("flobc_trainer.service.compute_updates_window_s", lambda _: 0.0)
     monkeypatch.setattr("flobc_trainer.service.SHORTEST_REPEAT_S", 0.05)
-    simulation.repeats_updates = True
     simulation.start_trainer(0)
     wait_until(lambda: len(list_headers(simulation)) >= 3, "two repetitions")
     assert len(set(list_headers(simulation))) == 1
