@@ -1,7 +1,7 @@
-"""An adversary owns the broker, one validator of four and one ledger. It can stall a chain, but not fork or steer it.
+"""An adversary owns the broker, f validators and one ledger. It can stall a chain, but not fork or steer it.
 
 The broker drops, delays, reorders and replays records, loses the end of a log, and shows validators different logs.
-When it behaves again, the chain must continue without the lying validator, and trainers must get its blocks.
+When it behaves again, the chain must continue without the lying validators, and trainers must get its blocks.
 """
 
 from collections import defaultdict
@@ -17,6 +17,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.grpc.ledger_server import LedgerServer
+from flobc.learning.user_code.plugins import pin_function
+from flobc.learning.user_code.rule_state import decode_state
 from flobc.node.light_follower import LightFollower
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.encoding import encode
@@ -39,7 +41,7 @@ from flobc.protocol.sync_schemes import SyncParams
 from tests.support.adversary import (
     HONEST_LOSSES,
     HONEST_METRICS,
-    NUM_HONEST,
+    MAX_HONEST,
     NUM_TRAINERS,
     Network,
     Plot,
@@ -50,20 +52,45 @@ from tests.support.adversary import (
 from tests.support.hand_scheduler import HandScheduler
 from tests.support.masked_chain import build_masked_params
 
+
+def remember_round(context):
+    context.state["rounds"] = [*context.state.get("rounds", []), context.round]
+
+
+def select_all(context):
+    remember_round(context)
+    return context.active
+
+
+def wait_for_all(context):
+    remember_round(context)
+    return len(context.active)
+
+
+def keep_trust(context):
+    remember_round(context)
+    return {}
+
+
 DEFAULT = ChainParams(codec="int16", payloads="open")
 """The default rules. No rule for records depends on the codec or on encryption."""
 CHAINS = {
     "default": DEFAULT,
     "ssp": replace(DEFAULT, sync=SyncParams(scheme="ssp")),
     "masked": build_masked_params(),
+    "plug-ins": replace(
+        DEFAULT,
+        sync=SyncParams(scheme=pin_function(wait_for_all), selection=pin_function(select_all)),
+        trust=replace(DEFAULT.trust, policy=pin_function(keep_trust)),
+    ),
 }
 ROUND_KINDS = (Assessment, Ready, Seal, VoteBatch, Timeout, ScoringTimeout)
 KINDS = (*ROUND_KINDS, Endorsement, SeedShares, MaskingKey, Presence, RecoveryPiece)
 DEADLINES_TO_RECOVER = 40
 """A node checks its log at least every ten round timeouts, and a masked chain then needs rounds for new keys."""
 
-ALL_VALIDATORS = frozenset(range(NUM_HONEST))
-some_validators = st.sets(st.integers(0, NUM_HONEST - 1), min_size=1)
+ALL_VALIDATORS = frozenset(range(MAX_HONEST))
+some_validators = st.sets(st.integers(0, MAX_HONEST - 1), min_size=1)
 validators = st.just(ALL_VALIDATORS) | some_validators
 orders = st.permutations(range(NUM_TRAINERS))
 plots = st.builds(
@@ -81,10 +108,14 @@ class Adversary(RuleBasedStateMachine):
 
     network = None
 
-    @initialize(chain=st.sampled_from(list(CHAINS)), ledger=st.sampled_from(["stale", "forged", "stateless"]))
-    def start(self, chain, ledger):
+    @initialize(
+        chain=st.sampled_from(list(CHAINS)),
+        num_validators=st.sampled_from([4, 4, 4, 7]),  # seven take three times as long
+        ledger=st.sampled_from(["stale", "forged", "stateless"]),
+    )
+    def start(self, chain, num_validators, ledger):
         self.directory = TemporaryDirectory()
-        self.network = Network(CHAINS[chain], Path(self.directory.name))
+        self.network = Network(CHAINS[chain], Path(self.directory.name), num_validators)
         self.ledger_lie = ledger
         self.has_failed = False
 
@@ -116,8 +147,8 @@ class Adversary(RuleBasedStateMachine):
 
     @rule(deceived=some_validators, kind=st.sampled_from(ROUND_KINDS[:4]), plot=plots)
     def validators_miss_a_record(self, deceived, kind, plot):
-        for index in deceived:
-            self.network.validators[index].misses = kind
+        for validator in self.select(deceived):
+            validator.misses = kind
         self.round_runs(plot, deadlines=0)
 
     @rule(index=st.integers(0, 1))
@@ -130,8 +161,13 @@ class Adversary(RuleBasedStateMachine):
 
     def move(self, indices, log):
         self.network.logs.append(log)
-        for index in sorted(indices):
-            self.network.validators[index].start(log)
+        for validator in self.select(indices):
+            validator.start(log)
+
+    def select(self, indices):
+        """Return the honest validators with these indices, which wrap around in a small network."""
+        validators = self.network.validators
+        return [validators[index] for index in sorted({index % len(validators) for index in indices})]
 
     # What holds, whatever they do.
 
@@ -142,6 +178,7 @@ class Adversary(RuleBasedStateMachine):
         self.check_numbers()
         self.check_attendance()
         self.check_seals()
+        self.check_rule_states()
         self.has_failed = False
 
     def check_subjects(self):
@@ -150,7 +187,7 @@ class Adversary(RuleBasedStateMachine):
             updates = [decision.update for decision in closed.body.decisions]
             for scoring_pass in closed.body.passes:
                 for validator, measurement in scoring_pass.measurements.items():
-                    if validator != self.network.liar.public_key:
+                    if validator not in self.network.liars:
                         assert measurement.scores == compute_scores(closed.body)
                         assert measurement.model == compute_loss(updates, scoring_pass.weights)
 
@@ -185,11 +222,24 @@ class Adversary(RuleBasedStateMachine):
         certified = {(block.height, compute_header_digest(block.header)) for block in history.blocks}
         assert len(certified) == len({height for height, _ in certified})
 
+    def check_rule_states(self):
+        """CHAIN-49: a plug-in's state has each round once, also after abandoned rounds, recoveries and plans."""
+        params = self.network.genesis.params
+        if params is not CHAINS["plug-ins"]:
+            return
+
+        for core in self.network.history.cores.values():
+            assert decode_state(params.trust.policy, core.trust.rule_state)["rounds"] == [*range(1, core.height + 1)]
+            # These two are not called in every round (SYNC-20, SYNC-28).
+            for name, state in ((params.sync.scheme, core.scheme_state), (params.sync.selection, core.selection_state)):
+                rounds = decode_state(name, state).get("rounds", [])
+                assert rounds == sorted(set(rounds))
+
     def list_honest_seals(self):
         """Return the headers that were sealed, by validator and height."""
         headers = defaultdict(set)
         for record in self.network.history.records.values():
-            if isinstance(record, Seal) and record.validator != self.network.liar.public_key:
+            if isinstance(record, Seal) and record.validator not in self.network.liars:
                 headers[record.validator, record.height].add(record.header)
         return headers
 
@@ -234,7 +284,7 @@ class Adversary(RuleBasedStateMachine):
         states = {state: encode(core) for state, core in network.history.cores.items()}
 
         forged_header = replace(head.header, height=head.height + 1, parent=compute_header_digest(head.header))
-        liar = network.liar
+        liar, *_ = network.liars.values()
         seal = sign(
             Seal(head.header.chain, liar.public_key, head.height + 1, compute_header_digest(forged_header)), liar
         )

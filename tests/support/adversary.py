@@ -1,4 +1,4 @@
-"""Real nodes under the default rules, whose broker and fourth validator belong to an adversary.
+"""Real nodes under the default rules, whose broker and last f validators belong to an adversary.
 
 Validators and trainers are the product's nodes, with its recovery and its monitor of the log. Only the learning is
 replaced: a measurement is a function of what it measures, so a test can tell if it is counted for anything else.
@@ -64,10 +64,10 @@ from tests.support.hand_scheduler import HandScheduler
 from tests.support.masked_chain import MODEL
 
 NUM_TRAINERS = 6
-NUM_HONEST = 4
-"""Three validators of the genesis, and one that a plan may appoint in place of the first."""
-HONEST_LOSSES = range(100, 100 + NUM_HONEST)
-HONEST_METRICS = range(900, 900 + NUM_HONEST)
+MAX_HONEST = 6
+"""Five of seven validators, and one that a plan may appoint in place of the first."""
+HONEST_LOSSES = range(100, 100 + MAX_HONEST)
+HONEST_METRICS = range(900, 900 + MAX_HONEST)
 SHORT_WAITS_MS = (100, 200, 6_000)
 """When nothing happens, these times pass before a whole round timeout: for held votes, and for a pass's last timer."""
 
@@ -255,7 +255,7 @@ class Plot:
         withheld: The kinds of records that it keeps from the logs.
         reverses: Whether it writes the records that wait in reverse order.
         replays: Whether it writes each earlier record to each log in which it would be valid, before any new one.
-        lies: The kinds of records that its validator sends.
+        lies: The kinds of records that its validators send.
     """
 
     trainers: Sequence[int] = range(NUM_TRAINERS)
@@ -289,8 +289,8 @@ class History:
 class Network:
     """The nodes of one chain, and the logs of its broker. ``newest_state`` is what an honest ledger shows."""
 
-    def __init__(self, params: ChainParams, directory: Path) -> None:
-        genesis = build_genesis(validators=4, trainers=NUM_TRAINERS, params=params)
+    def __init__(self, params: ChainParams, directory: Path, num_validators: int) -> None:
+        genesis = build_genesis(validators=num_validators, trainers=NUM_TRAINERS, params=params)
         self.genesis = replace(genesis, model=MODEL, training=encode_train_settings(TrainSettings()))
         self.initial_state = self.newest_state = build_initial_state(self.genesis)
         self.engine = LearningEngine(None, self.genesis, MemoryModels(), lambda _: None)
@@ -303,8 +303,10 @@ class Network:
         self._messages: dict[bytes, Any] = {}
         self._steps: dict[tuple[int, bytes], Step] = {}
 
-        *honest_keys, self.liar = identities("validator", 4)
-        honest_keys.append(identity("appointed validator"))
+        keys = identities("validator", num_validators)
+        quorum = self.initial_state.quorum
+        self.liars = {key.public_key: key for key in keys[quorum:]}
+        honest_keys = [*keys[:quorum], identity("appointed validator")]
         self.validators = [Validator(self, index, key, self.logs[0]) for index, key in enumerate(honest_keys)]
         trainer_keys = identities("trainer", NUM_TRAINERS)
         self.trainers = [Trainer(self, index, key) for index, key in enumerate(trainer_keys)]
@@ -395,14 +397,15 @@ class Network:
                 state = self.fold(state, record).after
 
     def _sign_lies(self, state: ChainState, kinds: Collection[type]) -> list[bytes]:
-        lies = [sign(lie, self.liar) for lie in self._list_lies(state) if type(lie) in kinds]
+        unsigned_lies = [lie for key in self.liars for lie in self._list_lies(state, key) if type(lie) in kinds]
+        lies = [sign(lie, self.liars[lie.sender]) for lie in unsigned_lies]
         records = [encode_record(lie) for lie in lies]
         self.history.records.update(zip(records, lies, strict=True))
         return records
 
-    def _list_lies(self, state: ChainState) -> Iterator[Signed]:
+    def _list_lies(self, state: ChainState, key: bytes) -> Iterator[Signed]:
         """Yield false numbers, early timeouts, and support for whatever this log has closed."""
-        key, core = self.liar.public_key, state.core
+        core = state.core
         yield VoteBatch(state.chain, key, BaseReport(core.height, loss=0, metric=SCORE_ONE), (), ())
         yield build_batch(state, key, (), [Vote(update, 0, Fault.NONE, 0) for update in core.pending])
         yield Timeout(state.chain, key, core.height + 1, core.step)
