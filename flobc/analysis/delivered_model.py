@@ -2,7 +2,8 @@
 
 The chain's best model has the lowest median of the validators' losses (CHAIN-35). A median ignores a site with unusual
 data, which the model learns last, and no header measures the last model. So the last model wins if its mean loss is
-lower. A validator that lies can then only choose between these two.
+lower. It also wins if its block states no loss, because the best model may then be an early one that was measured
+alone. A validator that lies can only choose between the last model, and one that measured no worse than its parent.
 """
 
 from __future__ import annotations
@@ -31,9 +32,13 @@ def choose_height(reader: ChainReader) -> int:
     except DataError:  # no validator has measured a model
         return last_height
 
+    last_block = read_certified_block(reader, last_height)
+    if last_block.header.loss is None:
+        return last_height
+
     # A block measures its parent's model, so the losses of the best model are in the block after it.
     body_after_best = read_certified_block(reader, best_height + 1).body
-    last_body = read_certified_block(reader, last_height).body
+    last_body = last_block.body
     if not (body_after_best.passes and last_body.passes):
         # The blocks have no losses of single validators. If the best model is the newest one that was measured, the
         # loss was still falling, so take the last model.

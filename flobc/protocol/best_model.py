@@ -46,7 +46,7 @@ def get_monitored(genesis: Genesis, name: str) -> ChainMetric:
     return metric
 
 
-def _get_merit(header: Header, metric: ChainMetric) -> int | None:
+def get_merit(header: Header, metric: ChainMetric) -> int | None:
     """Return a number that is higher for a better parent model, or None if the header has no such metric."""
     value = header.loss if metric == LOSS else header.metric
     return value if value is None or metric.higher_is_better else -value
@@ -63,7 +63,7 @@ def choose_best(
         child: The next block, which states the validators' metrics of that model.
         metric: What is compared. It must have a direction.
     """
-    merit = _get_merit(child.header, metric)
+    merit = get_merit(child.header, metric)
     is_already_compared = best is not None and parent.header.height <= best.height
     if merit is None or is_already_compared:
         return best
@@ -72,5 +72,5 @@ def choose_best(
     if best is None or best.child.header.validators != child.header.validators:
         return BestModel(parent, child)
 
-    best_merit = _get_merit(best.child.header, metric)
+    best_merit = get_merit(best.child.header, metric)
     return BestModel(parent, child) if best_merit is None or merit > best_merit else best

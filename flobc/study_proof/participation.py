@@ -8,6 +8,7 @@ from flobc.analysis.delivered_model import choose_height
 from flobc.analysis.overfitting import describe_rise, read_losses
 from flobc.analysis.site_remarks import list_site_remarks, read_bodies
 from flobc.chain.annotations import Annotations
+from flobc.chain.block_checks import read_certified_block
 from flobc.chain.readers import ChainReader
 
 
@@ -20,6 +21,8 @@ def describe_delivered(reader: ChainReader) -> str:
     height = choose_height(reader)
     if not height:  # height 0 is the model of the genesis
         return "the model from before the first round, because no round lowered the validators' loss"
+    if read_certified_block(reader, reader.height).header.loss is None:
+        return f"the model of the last round, {height}, because too few validators reported a loss in it"
     why = "no earlier one is better" if height == reader.height else "it is the best one"
     return f"the model of round {height} of {reader.height}, because {why} by the validators' loss"
 

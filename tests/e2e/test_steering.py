@@ -22,6 +22,8 @@ from flobc.learning.task_api.train_settings import decode_train_settings, encode
 from flobc.learning.tasks.registry import get_agreed_task
 from flobc.learning.user_code.task_code import compute_code_digest
 from flobc.protocol.configuration import Plan
+from flobc.protocol.consensus import round_decisions
+from flobc.protocol.consensus.reports import CombinedReport
 
 SMALL = {"trainers": 2, "validators": 1, "workers": 1, "task_noise": "seeded"}
 
@@ -125,6 +127,18 @@ def test_the_best_model_is_named_kept_and_exported(tmp_path, capsys, monitor, ch
     assert main(["model", "export", str(root), "--height=best", f"--out={tmp_path}/best.safetensors", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["height"] == best
     assert np.array_equal(np.fromfile(tmp_path / "best.vector", "<f4"), kept)
+
+
+def test_rounds_without_a_loss_use_up_no_patience(monkeypatch):
+    """ROUND-18: only block 1 and block 4 state a loss, and the model never improves."""
+    combine = round_decisions.combine_reports
+    monkeypatch.setattr(
+        round_decisions,
+        "combine_reports",
+        lambda state: combine(state) if state.core.height in (0, 3) else CombinedReport(),
+    )
+    result = run(task=TASK, rounds=9, learning_rate=1e-12, patience=1, preset="fedavg", **SMALL)
+    assert result.state.height == 4
 
 
 def test_invalid_an_edited_task_does_not_resume_the_old_run(tmp_path):

@@ -3,6 +3,9 @@
 Theory of operation: the best model is chosen by these two numbers, so no liar may set them. Each is the median of at
 least a quorum's reports. Fewer than half of a quorum lie, so the median is between two honest values. With fewer
 reports, the header states nothing. Both medians are taken over the same reports, so that they describe the same data.
+
+No liar may choose which models are measured either. A round could close with its vote and without its report, so the
+round then waits for the other validators.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from flobc.protocol.chain_metric import NO_METRIC
-from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.consensus.state import ChainState, is_decided
 
 
 class CombinedReport(NamedTuple):
@@ -34,6 +37,17 @@ def combine_reports(state: ChainState) -> CombinedReport:
     if len(reports) >= state.quorum:
         return CombinedReport(loss=_compute_median(report.loss for report in reports))
     return CombinedReport()
+
+
+def awaits_reports(state: ChainState) -> bool:
+    """Return whether the open round stays open, because a voter has kept its report back (ROUND-30).
+
+    An honest validator evaluates the round's model before it votes on an update from it, and sends both together.
+    """
+    core = state.core
+    if core.step > 0 or not 0 < len(core.reports) < state.quorum:
+        return False
+    return any(item.header.base_height == core.height and is_decided(state, item) for item in core.pending.values())
 
 
 def _compute_median(values: Iterable[int]) -> int:

@@ -44,7 +44,7 @@ from flobc.protocol.consensus.due_trainers import can_sample
 from flobc.protocol.consensus.key_rotation import update_recipients
 from flobc.protocol.consensus.presence import update_statuses
 from flobc.protocol.consensus.reconfiguration import carry_out, is_confirmed, is_due
-from flobc.protocol.consensus.reports import combine_reports
+from flobc.protocol.consensus.reports import awaits_reports, combine_reports
 from flobc.protocol.consensus.rule_inputs import describe_judged, describe_trainers
 from flobc.protocol.consensus.scoring_phase import end_pass_if_due, start_scoring
 from flobc.protocol.consensus.state import (
@@ -92,7 +92,7 @@ def close_if_due(state: ChainState) -> ChainState:
         return _end_open_phase(state, Closing.KEYS)
     reason = decide(state.params.sync, state.round_view)
     if reason is not None:
-        return _end_open_phase(state, Closing[reason.upper()])
+        return state if awaits_reports(state) else _end_open_phase(state, Closing[reason.upper()])
 
     # Without this, a chain whose trainers are gone, or whose params ask too much, could never be repaired.
     is_past_deadline = state.core.step > 0

@@ -50,7 +50,7 @@ from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import LazyChunks, Payload
 from flobc.preparation.data_shards import Shards
 from flobc.preparation.genesis_builder import PreparedChain
-from flobc.protocol.best_model import BestModel, choose_best, get_monitored
+from flobc.protocol.best_model import BestModel, choose_best, get_merit, get_monitored
 from flobc.protocol.consensus.presence import is_over
 from flobc.protocol.consensus.state import ChainState, build_initial_state, exceeds_norm_bound
 from flobc.protocol.messages import Announcement, Join, UpdateHeader, compute_update_id
@@ -193,6 +193,7 @@ class SimulationEngine:
         self._rounds = 0
         self._parent_header = self.state.head.certified_header
         self.best: BestModel | None = None
+        self._num_measured_since_best = 0
 
     @property
     def state(self) -> ChainState:
@@ -582,7 +583,12 @@ class SimulationEngine:
 
     def _record_block(self, state: ChainState) -> None:
         """Store the newest block, and update the best model and the choice of models that are retained."""
-        self.best = choose_best(self.best, self._parent_header, state.head.certified_header, self._monitored_metric)
+        best = choose_best(self.best, self._parent_header, state.head.certified_header, self._monitored_metric)
+        if best is not self.best:
+            self._num_measured_since_best = 0
+        elif get_merit(state.head.header, self._monitored_metric) is not None:  # an absent number shows no stall
+            self._num_measured_since_best += 1
+        self.best = best
         self._parent_header = state.head.certified_header
 
         self._retention.keep_best(0 if self.best is None else self.best.height)
@@ -642,8 +648,7 @@ class SimulationEngine:
             return False
 
         if self.best is not None:
-            rounds_since_best = self.state.height - self.best.child.header.height
-            return rounds_since_best >= patience
+            return self._num_measured_since_best >= patience
 
         # There is no best model although the validators report a loss, so the monitored metric must be missing.
         if self.state.height > patience and self.state.head.header.loss is not None:

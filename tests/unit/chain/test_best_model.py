@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 from dataclasses import replace
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import numpy as np
@@ -11,6 +12,7 @@ import pytest
 
 from flobc import verify
 from flobc.adapters.grpc.ledger_server import LedgerServer
+from flobc.analysis.delivered_model import choose_height
 from flobc.chain.best_model import find_best
 from flobc.chain.export import export_chain
 from flobc.chain.local_system_directory import CHECKPOINT, save_plan
@@ -46,6 +48,24 @@ def test_the_first_of_equals_stays_until_the_validators_change():
         parent, best = child, choose_best(best, parent, child)
         heights.append(best.height)
     assert heights == [0, 1, 1, 1, 4]
+
+
+@pytest.mark.parametrize(("losses", "delivered"), [((5, None, None), 3), ((5, None, 6), 0)])
+def test_an_early_model_is_delivered_only_if_the_last_block_states_a_loss(losses, delivered):
+    """STUDY-20. Otherwise the broker and a liar could leave all trained models unmeasured."""
+    chain = Chain()
+    for loss in losses:
+        for validator in range(0 if loss is None else 3):
+            chain.report(validator, loss)
+        chain.play_round()
+
+    blocks = {block.height: block for block in chain.blocks}
+    server = LedgerServer(chain.genesis, SimpleNamespace(height=len(blocks), get=blocks.get), {}, {})
+    try:
+        with closing(LedgerReader([server.start("127.0.0.1:0")])) as reader:
+            assert choose_height(reader) == delivered
+    finally:
+        server.stop(0)
 
 
 def record(blocks):

@@ -14,7 +14,7 @@ from flobc.protocol.genesis import validate_genesis
 from flobc.protocol.messages import BaseReport
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duty_types import BaseEvaluation
-from tests.support.dialogue import Chain, build_genesis, build_joint_params
+from tests.support.dialogue import Chain, build_genesis, build_joint_params, build_params
 
 INT64 = st.integers(-(2**63), 2**63 - 1)
 
@@ -48,6 +48,39 @@ def test_a_header_has_the_medians_of_the_same_reports_of_a_quorum(num_validators
     header = chain.play_round().header
     assert (header.loss, header.metric) == expected
     assert chain.state.core.initial_loss == header.loss
+
+
+def vote_without_a_quorum_of_reports():
+    """Return a chain whose validator 0 has voted first, and has kept its report back."""
+    chain = Chain(trainers=1)
+    chain.report(1, loss=10)
+    chain.report(2, loss=20)
+    chain.votes(chain.update(0), 0, 0, 0)
+    assert chain.state.is_open
+    return chain
+
+
+def test_a_voter_that_keeps_its_report_back_cannot_leave_a_model_unmeasured():
+    """ROUND-30."""
+    chain = vote_without_a_quorum_of_reports()
+    chain.report(3, loss=30)
+    assert chain.commit().header.loss == 20
+
+
+def test_a_round_waits_for_reports_only_until_its_deadline():
+    """ROUND-30."""
+    chain = vote_without_a_quorum_of_reports()
+    chain.expire()
+    assert chain.commit().header.loss is None
+
+
+def test_a_round_of_late_updates_waits_for_no_report():
+    """ROUND-30: their votes can be older than the round, so no further batch may come."""
+    chain = Chain(trainers=2, params=build_params(majority_ratio_ppm=500_000))
+    chain.play_round(0)
+    chain.report(1, loss=10)
+    chain.votes(chain.update(1, base=0), 0, 0, 0)
+    assert not chain.state.is_open
 
 
 @given(
