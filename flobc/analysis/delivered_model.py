@@ -2,8 +2,8 @@
 
 The chain's best model has the lowest median of the validators' losses (CHAIN-35). A median ignores a site with unusual
 data, which the model learns last, and no header measures the last model. So the last model wins if its mean loss is
-lower. It also wins if its block states no loss, because the best model may then be an early one that was measured
-alone. A validator that lies can only choose between the last model, and one that measured no worse than its parent.
+lower. It also wins if its block states no loss, because the best model may then be an early one that was never
+compared with a late one. A validator that lies can then only choose between these two.
 """
 
 from __future__ import annotations
