@@ -150,6 +150,7 @@ def build_values() -> dict[str, Any]:
     values["timeout"] = chain.timeout(0, step=0)
     chain.send(values["vote batch with a score, a header and a report"])
     chain.send(values["vote batch with a fault"])
+    chain.report(1, loss=2_302_587, metric=103_000)
     chain.votes(chain.update(1), 1_000_000, 0)
 
     model = digest("model", 1)
