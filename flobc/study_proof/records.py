@@ -42,8 +42,8 @@ Gap = Literal["", "privacy", "task", "failure"]
 class BoardRecord(Signable):
     """An encoded ``body`` of the class ``kind``, which a site has signed for one federation.
 
-    The kind is the version of the body's format: another layout needs another kind. Only a Proposal, and the fields
-    after the id of a study, follow that study's protocol version (STUDY-16).
+    The kind is the version of the body's format: another layout needs another kind. Only a Proposal, and a Status,
+    Stop or Report after its first field, follow the protocol version of their study (STUDY-16).
     """
 
     federation: Digest

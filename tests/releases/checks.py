@@ -133,6 +133,10 @@ def check_source(folder):
     """No stored file shows every record, so their layouts are compared with the source."""
     facts = read_facts(folder)
     layouts = json.loads(json.dumps(describe_layouts(*PERMANENT)))
+    if not is_current_protocol(facts["protocol"]):
+        # STUDY-16: of these records, a site of another protocol version reads only the study's id.
+        for kind in ("Status", "Stop", "Report"):
+            assert facts["layouts"].pop(kind)[0] == layouts[kind][0] == "study bytes32"
     assert facts["layouts"].items() <= layouts.items(), "a record with another layout needs a new kind"
 
 

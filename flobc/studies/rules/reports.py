@@ -16,7 +16,7 @@ from flobc.study_proof.record_files import read_signer, read_statuses
 from flobc.study_proof.records import BoardRecord, Report, Status, Stop, decode_body, format_figures, verify_record
 
 ReportDefect = Literal[
-    "forged", "malformed", "late", "of another model", "of another start", "from a site without a part"
+    "forged", "malformed", "late", "of another model", "from a site without a part"
 ]
 STRANGER = "an unknown site"
 _MAX_SOFTWARE = 40
@@ -102,8 +102,8 @@ def read_report(study: StartedStudy, record: BoardRecord) -> Report:
     except DataError as error:
         raise IgnoredReportError("malformed") from error
 
-    if not study.is_subject_of(report):
-        raise IgnoredReportError("of another start")
+    if not study.is_subject_of(report):  # the site has used another Start, and so had no part in this one
+        raise IgnoredReportError("from a site without a part")
 
     # A study without rounds trains nothing, so its report must name the model that it starts from.
     names_expected_model = (report.model is not None) if proposal.rounds else (report.model == proposal.start_digest)

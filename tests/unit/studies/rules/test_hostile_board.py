@@ -75,11 +75,11 @@ def study():
     return Study()
 
 
-@pytest.mark.parametrize("kind", ["Report", "Status"])
-def test_invalid_folder_whose_second_start_hides_a_site(study, kind):
+@pytest.mark.parametrize(("kind", "words"), [("Report", "without a part"), ("Status", "of another start")])
+def test_invalid_folder_whose_second_start_hides_a_site(study, kind, words):
     """STUDY-30. The proposer alone can sign another Start afterwards, by which west would have taken no part."""
     study.read(study.final["south", kind])
-    with pytest.raises(DataError, match="of another start"):
+    with pytest.raises(DataError, match=words):
         study.read(study.final["south", kind], started=read_start(study.open.proposed, study.start_without_west))
 
 
@@ -90,7 +90,7 @@ def test_a_site_that_has_used_another_start_has_left_this_one(study):
     )
     other = board.find_study("relapse")
     assert (other.reports, other.final) == ({}, ())
-    assert other.ignored == {IgnoredReport("south", "of another start")}
+    assert other.ignored == {IgnoredReport("south", "from a site without a part")}
     assert "another Start that north signed" in other.statuses["south"].reason
     assert "without south" in describe_departures(other.started, board)
 
