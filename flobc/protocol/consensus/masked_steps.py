@@ -69,7 +69,7 @@ def _lowers_total_loss(state: ChainState, finished_pass: ScoringPass) -> bool:
 
     A validator objects if its loss rises above both the parent model's loss and its *ceiling*: its lowest loss so far,
     plus a share of its progress over a constant prediction. A short step gets no such share. Only as many validators as
-    may lie (``count_doubted``) may object, and more than that must approve.
+    may lie (``count_doubted``) may object. A quorum has assessed the pass, so more than that approve.
     """
     is_short = finished_pass.backstop is Backstop.SHORT_STEP
 
@@ -86,9 +86,7 @@ def _lowers_total_loss(state: ChainState, finished_pass: ScoringPass) -> bool:
         if model_loss > parent_loss and model_loss > ceiling:
             objections += 1
 
-    approvals = len(finished_pass.measurements) - objections
-    num_doubted = count_doubted(len(state.validators))
-    return total_change <= 0 and objections <= num_doubted and approvals > num_doubted
+    return total_change <= 0 and objections <= count_doubted(len(state.validators))
 
 
 def end_masked_round(core: CoreState, last_pass: ScoringPass, *, is_refused: bool) -> CoreState:

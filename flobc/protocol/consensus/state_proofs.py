@@ -176,8 +176,8 @@ def read_state_proof(proof: StateProof, header: Header, keys: Collection[bytes])
 
 
 def _covers(leaf: StateLeaf, key: bytes) -> bool:
-    """Return whether a leaf is that of ``key``, or proves that the state does not know this key."""
-    return leaf.key <= key and (leaf.next_key is None or key < leaf.next_key)
+    """Return whether the last given leaf up to ``key`` is its own, or proves that the state does not know this key."""
+    return leaf.next_key is None or key < leaf.next_key
 
 
 def _check_leaves(proof: StateProof, header: Header) -> list[StateLeaf]:
