@@ -6,11 +6,12 @@ signs, appends and applies one record, and raises what the chain raises; ``log``
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
 from hashlib import sha256
-from typing import Any
+from typing import Any, Self
 
 import pytest
 
@@ -18,9 +19,10 @@ from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import FACTOR_ONE, Block, Header, compute_header_digest
 from flobc.protocol.consensus.ballots import pack_votes, unpack_votes
 from flobc.protocol.consensus.joins_and_equivocation import build_evidence
-from flobc.protocol.consensus.state import ChainState, ClosedRound, build_initial_state
+from flobc.protocol.consensus.state import ChainState, ClosedRound, CoreState, build_initial_state
 from flobc.protocol.consensus.state_machine import apply_record
-from flobc.protocol.encoding import encode
+from flobc.protocol.consensus.trainer_entry import TrainerEntry
+from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import SCORE_ONE, Genesis, ModelSpec, TensorSpec
 from flobc.protocol.identity import Identity
 from flobc.protocol.joint_scoring import encode_loss
@@ -56,6 +58,11 @@ from flobc.protocol.versions import PROTOCOL_VERSION
 from tests.support.settings import SIMPLE
 
 MODEL = ModelSpec((TensorSpec("w", (4,), "float32", "train"),), size=4, chunk_size=4)
+HEIGHT = 301
+"""A height for ``Chain.skip_to``. At 0 and 1, and with Python's shared integers up to 256, many mistakes are hidden."""
+WRONG_DIGESTS = (bytes(32), b"\xff" * 32)
+"""One lies below every true digest or key, and the other above."""
+_HEX_NAME = re.compile(r"\b(?=\d*[a-f])[0-9a-f]{9,}\b")
 
 
 def digest(*parts: object) -> bytes:
@@ -163,12 +170,40 @@ class Chain:
         salt: str = "a",
         task: str = "none",
     ) -> None:
-        self.genesis = build_genesis(validators, trainers, params, salt, task)
+        # Like a node's genesis, it comes from bytes, and so shares no object with the code's constants.
+        self.genesis = decode(Genesis, encode(build_genesis(validators, trainers, params, salt, task)))
         self.validators = identities("validator", validators)
         self.trainers = identities("trainer", trainers)
         self.state = build_initial_state(self.genesis)
         self.log: list[bytes] = []
         self.blocks: list[Block] = []
+
+    def skip_to(self, height: int = HEIGHT) -> Self:
+        """Let a chain without records begin at this height, as if its trainers had just been admitted."""
+        core = self.state.core
+        head = self.state.head
+        self.state = replace(self.state, head=replace(head, header=replace(head.header, height=height)))
+        return self.change_core(
+            height=height,
+            position=10 * height,
+            trainers={key: replace(entry, admitted_height=height) for key, entry in core.trainers.items()},
+            norm_bounds={height: core.norm_bounds[0]},
+            samples={height: core.samples[0]} if core.samples else {},
+        )
+
+    def change_core(self, **changes: Any) -> Self:
+        """Set fields of the core state that would take many rounds to reach. ``log`` then no longer leads to it."""
+        # It comes from bytes, like the state in a checkpoint.
+        self.state = replace(self.state, core=decode(CoreState, encode(replace(self.state.core, **changes))))
+        return self
+
+    def change_trainer(self, trainer: int, **changes: Any) -> Self:
+        """Set fields of a trainer's entry, like ``change_core``."""
+        changed = {self.trainers[trainer].public_key: replace(self.entry(trainer), **changes)}
+        return self.change_core(trainers=self.state.core.trainers | changed)
+
+    def entry(self, trainer: int) -> TrainerEntry:
+        return self.state.core.trainers[self.trainers[trainer].public_key]
 
     def send(self, record: bytes | Record) -> bytes:
         """Apply a record as it is and return its bytes."""
@@ -373,8 +408,11 @@ class Chain:
         return self.commit()
 
     @contextmanager
-    def refuses(self, rule: str) -> Iterator[None]:
-        """Expect that the record which is sent inside breaks ``rule``, and changes nothing (CHAIN-11)."""
+    def refuses(self, rule: str, words: str = "") -> Iterator[None]:
+        """Expect that the record which is sent inside breaks ``rule``, and changes nothing (CHAIN-11).
+
+        The message must have these ``words``, and name keys and digests alike, so that a search of logs finds them.
+        """
         before = self.state
         contents = fingerprint(self.state)
 
@@ -382,6 +420,8 @@ class Chain:
             yield
 
         assert caught.value.rule == rule, str(caught.value)
+        assert words in str(caught.value)
+        assert {len(name) for name in _HEX_NAME.findall(str(caught.value))} <= {12, 64}
         assert self.state is before
         assert fingerprint(self.state) == contents
 
