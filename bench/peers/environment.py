@@ -35,14 +35,14 @@ def ensure_environment(environment: Path = ENVIRONMENT, requirements: Path = REQ
         return python
 
     start_s = time.monotonic()
-    print_progress(f"making the peer's environment in {environment} (once, about 400 MB)")
+    print_progress(f"making an environment in {environment} (once; that of Flower takes about 400 MB)")
     shutil.rmtree(environment, ignore_errors=True)
     for command in build_commands(environment, requirements):
         print_progress(" ".join(command))
         run_step(command)
 
     stamp.write_text(wanted, encoding="utf-8")
-    print_progress(f"the peer is ready after {time.monotonic() - start_s:.0f} s")
+    print_progress(f"the environment is ready after {time.monotonic() - start_s:.0f} s")
     return python
 
 
@@ -76,13 +76,13 @@ def run_step(command: list[str]) -> None:
         done = subprocess.run(command, capture_output=True, text=True, timeout=INSTALL_TIMEOUT_S, check=False)
     except subprocess.TimeoutExpired as error:
         raise PeerError(
-            f"Flower could not be installed: {command[0]} took over {INSTALL_TIMEOUT_S} s; try again later."
+            f"The packages could not be installed: {command[0]} took over {INSTALL_TIMEOUT_S} s; try again later."
         ) from error
 
     if done.returncode != 0:
         lines = (done.stderr or done.stdout).strip().splitlines() or ["no output"]
         raise PeerError(
-            f"Flower could not be installed: {Path(command[0]).name} exited with {done.returncode} "
+            f"The packages could not be installed: {Path(command[0]).name} exited with {done.returncode} "
             f"({lines[-1].strip()}); check the network and run the benchmark again."
         )
 
