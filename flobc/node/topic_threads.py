@@ -201,7 +201,12 @@ class TopicReader:
         return reading
 
     def _answer(self, request: _SecondReading) -> None:
-        reading = self._read_second_time(request.start, request.end)
+        try:
+            reading = self._read_second_time(request.start, request.end)
+        except TransientError:
+            self._topic.require_unchanged()  # asking for a deleted topic's offsets only times out, again and again
+            raise
+
         if not self._stopping.is_set():  # an interrupted reading proves nothing
             self._second_reading = None
             self._scheduler.post(partial(request.done, reading))

@@ -152,10 +152,10 @@ def test_a_large_shard_gives_a_sample_for_the_reference() -> None:
 
 
 def simulate_late_updates(directory: Path, scheme: str, training: str = "{}") -> list[Block]:
-    """Eight trainers of different speeds, of which the last one flips its updates."""
+    """Eight trainers of different speeds, of which the last one flips its updates. No round waits past its deadline."""
     return simulate_blocks(
         directory,
-        f"run: {{trainers: 8, validators: 4, rounds: 6, sync: {scheme}, round_timeout: 3s}}\n"
+        f"run: {{trainers: 8, validators: 4, rounds: 6, sync: {scheme}, round_timeout: 3s, min_attendance: 0}}\n"
         f"training: {training}\n"
         "speeds: {training: {uniform: {from: 1s, to: 4s}}}\n"
         "attacks: {trainers: ['sign_flip:factor=4@0.125']}",

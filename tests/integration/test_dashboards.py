@@ -138,7 +138,10 @@ def misbehave(system: WholeSystem, prometheus: Prometheus) -> None:
 @contextmanager
 def browsing(system: WholeSystem) -> Iterator[Callable[[], None]]:
     """Watch the chain live and verify it. Yield a function that loads pages, because quantiles need new requests."""
-    with httpx.Client(base_url=f"https://{system.plan.explorer}", timeout=PATIENCE_S, verify=False) as viewer:
+    # The explorer may close an idle connection just when the next request is sent, so none is used again.
+    limits = httpx.Limits(max_keepalive_connections=0)
+    url = f"https://{system.plan.explorer}"
+    with httpx.Client(base_url=url, timeout=PATIENCE_S, verify=False, limits=limits) as viewer:
 
         def turn_pages() -> None:
             for path in ("/", "/blocks/1", "/static/explorer.css", "/no/such/page"):

@@ -32,7 +32,7 @@ TRIAL_BYTES = 8 * PIECE_BYTES
 _SWITCH_FACTOR = 3
 """A server must be this much faster to take over a download, because it may have to begin at the first piece."""
 _PATIENCE_FACTOR = 10
-"""The next trial begins after this many times the length of the last one. With 4, a slow link carried 1.4 times a model."""
+"""The next trial begins after this many times the length of the last one. With 4, a slow link carried 40 % more."""
 _PATIENCE_DECAY = 0.9
 """Each request without a trial shortens the wait, so that one slow trial does not excuse a server for ever."""
 _TRIAL_POLL_S = 0.05
