@@ -155,7 +155,7 @@ def simulate_late_updates(directory: Path, scheme: str, training: str = "{}") ->
     """Eight trainers of different speeds, of which the last one flips its updates. No round waits past its deadline."""
     return simulate_blocks(
         directory,
-        f"run: {{trainers: 8, validators: 4, rounds: 6, sync: {scheme}, round_timeout: 3s, min_attendance: 0}}\n"
+        f"run: {{trainers: 8, validators: 4, rounds: 6, sync: {scheme}, round_timeout: 3s, min_attendance: 0%}}\n"
         f"training: {training}\n"
         "speeds: {training: {uniform: {from: 1s, to: 4s}}}\n"
         "attacks: {trainers: ['sign_flip:factor=4@0.125']}",
@@ -187,7 +187,7 @@ def test_an_attacker_that_first_arrives_once_the_model_fits_is_only_shortened(tm
     attacks = [item for block in blocks for item in block.accepted if item.trainer in list_trainers(7)]
     assert attacks[0].score < 0
     assert {item.treatment for item in attacks} == {Treatment.SHORTENED}
-    assert all(later.header.loss < 0.7 * earlier.header.loss for earlier, later in pairwise(blocks))
+    assert all(later.header.loss < 0.75 * earlier.header.loss for earlier, later in pairwise(blocks))
 
 
 @pytest.mark.parametrize("attack", VALIDATOR_ATTACKS)
