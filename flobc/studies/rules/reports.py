@@ -15,9 +15,7 @@ from flobc.study_proof.proof import StartedStudy, StudyProof, read_proof
 from flobc.study_proof.record_files import read_signer, read_statuses
 from flobc.study_proof.records import BoardRecord, Report, Status, Stop, decode_body, format_figures, verify_record
 
-ReportDefect = Literal[
-    "forged", "malformed", "late", "of another model", "from a site without a part"
-]
+ReportDefect = Literal["forged", "malformed", "late", "of another model", "from a site without a part"]
 STRANGER = "an unknown site"
 _MAX_SOFTWARE = 40
 """The most characters that a release's number may have, with room for a suffix."""
