@@ -34,7 +34,7 @@ from flobc.chain.machine_info import describe_machine
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main as flobc
 from flobc.errors import FlobcError
-from flobc.ports.topics import get_topic_names
+from flobc.ports.topics import FRAME_BYTES, get_topic_names
 from flobc.protocol import messages
 from flobc.protocol.configuration import Plan, get_first_configuration
 from flobc.protocol.consensus.authentication import SENDING_RULES, TopicName
@@ -44,7 +44,7 @@ from flobc.protocol.consensus.voting import count_payload_chunks
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Record, Signed, encode_record, sign
-from flobc.runtime.flood_monitor import FRAME_BYTES, compute_write_quota
+from flobc.runtime.flood_monitor import compute_write_quota
 
 MAX_RATIO = 2
 WARM_UP_ROUNDS = 30
@@ -126,12 +126,19 @@ class Forger:
             messages.Grant: lambda: (chain, key, number + 1, key, 1, 1),
             messages.Approve: lambda: (chain, key, number + 1, self._build_plan() if number % 2 else None),
             messages.RecoveryPiece: lambda: (chain, key, FAR_HEIGHT + number, 0, 2, b"", unique),
-            messages.ReconfigurationProof: lambda: (FAR_HEIGHT + number, b"", key + STRANGER.sign(unique)),
+            messages.ReconfigurationProof: lambda: (FAR_HEIGHT + number, b"", self._forge_seals(key, unique)),
             messages.UpdateChunk: lambda: (unique, 0, (), b""),
         }
         if kind is messages.UpdateHeader:
             return self._build_header(key, FAR_HEIGHT + number)
         return kind(*arguments[kind]())
+
+    def _forge_seals(self, key: bytes, unique: bytes) -> bytes:
+        """Return false signatures under ``key`` and further validators' keys, as many as a proof needs."""
+        others = [validator for validator in self._genesis.validators if validator != key]
+        signers = [key, *others][: get_first_configuration(self._genesis).quorum]
+        signature = STRANGER.sign(unique)
+        return b"".join(signer + signature for signer in signers)
 
     def _build_header(self, trainer: bytes, base_height: int) -> messages.UpdateHeader:
         codec = self._genesis.params.codec

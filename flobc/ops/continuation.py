@@ -121,7 +121,7 @@ def copy_system(old_root: Path, root: Path, height: int) -> None:
     for role, index in plan.list_nodes():
         (root / "nodes" / f"{role}-{index}").mkdir(parents=True, exist_ok=True)
 
-    keys = [path.relative_to(old_root) for path in sorted(old_root.glob("nodes/*/key"))]
+    keys = [str(path.relative_to(old_root)) for path in sorted(old_root.glob("nodes/*/key"))]
     for name in (*keys, SHARDS_FILE, SITE_NODES, COMMON_EXAMPLES_FILE, MARKER):
         if (old_root / name).exists():
             (root / name).parent.mkdir(exist_ok=True)

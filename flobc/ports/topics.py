@@ -13,6 +13,8 @@ from flobc.protocol.genesis import Genesis, get_chain_id
 
 LOG_KEY = b""
 """The key of the log's records. It is empty, because the log has only one partition to select."""
+FRAME_BYTES = 8
+"""What Kafka adds to a record at least. It counts too, because empty records cost time as well."""
 
 
 @dataclass(frozen=True)

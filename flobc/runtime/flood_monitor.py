@@ -20,6 +20,7 @@ from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.errors import AuthenticationError, RemoteProtocolError
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.telemetry import Meter
+from flobc.ports.topics import FRAME_BYTES
 from flobc.protocol.consensus.authentication import SENDING_RULES, TopicName
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.voting import count_payload_bytes
@@ -36,8 +37,6 @@ HONEST_LIMIT_BYTES = 1_000_000
 """For records that honest nodes send too: late ones, repeated requests, and those that several validators relay."""
 MEMBER_BYTES = 512
 """Each member adds this much to ``HONEST_LIMIT_BYTES`` in each round: about a late ready and a late seal."""
-FRAME_BYTES = 8
-"""What Kafka adds to a record at least. It counts too, because empty records cost time as well."""
 
 QUOTA_WINDOW_S = 10
 """Kafka measures a rate over about this time. So it lets a burst of this many seconds of a quota through."""

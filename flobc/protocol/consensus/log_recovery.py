@@ -221,14 +221,17 @@ def apply_reconfiguration_proof(state: ChainState, proof: ReconfigurationProof) 
             "CHAIN-53", expected="a block that the log has not reached", actual=f"height {proof.height}"
         )
 
-    # Any key can write this record, so one seal is verified before the header is decoded.
+    # Any key can write this record, so a quorum's seals are verified before the header is decoded. They are counted
+    # first, so that a forgery must be as long as a true proof to cost a signature check.
     _, configuration = find_configuration(state.genesis, known, proof.height)
-    signers = _unpack_signatures(proof.signatures, len(configuration.validators))
-    key, signature = signers[0] if signers else (b"", b"")
+    signatures = dict(_unpack_signatures(proof.signatures, len(configuration.validators)))
+    if len(signatures.keys() & configuration.validators) < configuration.quorum:
+        raise RemoteProtocolError("CHAIN-53", expected="a quorum of known validators", actual="fewer")
+
     digest = hashlib.sha256(tagged(Header.__name__, proof.header)).digest()
-    first_seal = Seal(state.chain, key, proof.height, digest, signature)
-    if key not in configuration.validators or not verify_message(first_seal):
-        raise RemoteProtocolError("CHAIN-53", expected="a seal of a known validator", actual="another")
+    seals = (Seal(state.chain, key, proof.height, digest, signature) for key, signature in signatures.items())
+    if not all(seal.validator in configuration.validators and verify_message(seal) for seal in seals):
+        raise RemoteProtocolError("CHAIN-53", expected="seals of known validators", actual="another")
 
     header = decode(Header, proof.header)
     if header.next_configuration is None or header.height != proof.height:

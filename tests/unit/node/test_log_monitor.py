@@ -8,10 +8,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from flobc.errors import LogLostError
+from flobc.errors import FlobcError, LogLostError, TransientError
 from flobc.node.chain_followers import LiveFollower
 from flobc.node.log_monitor import LogMonitor
 from flobc.node.schedulers import VirtualScheduler
+from flobc.node.topic_threads import TopicReader
 from flobc.ops.doctor import check_progress
 from flobc.ports.topics import Entry
 from flobc.protocol.blocks import compute_header_digest
@@ -23,6 +24,7 @@ from flobc.protocol.roles.duty_types import Publish
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_divergence import CHECKED_BLOCKS, Reading, advance_reading, get_check_delay_ms
 from tests.support.dialogue import build_joint_params, digest
+from tests.support.hand_scheduler import HandScheduler
 from tests.support.memory_topics import MemoryBroker
 from tests.support.reconfiguration import ChangingChain
 
@@ -206,3 +208,45 @@ def test_nodes_and_the_doctor_say_what_split_seals_mean(
     finding = check_progress(LightClient(chain.genesis), [(0.0, record) for record in chain.log], 1.0, rounds=None)
     is_final = len(here) + len(elsewhere) == 4
     assert ("(2 and 2 seals, but 3 must agree)" in finding.message, finding.level == "problem") == (is_final, is_final)
+
+
+def test_a_run_of_too_short_records_is_rejected_once_and_hides_no_valid_record() -> None:
+    """WIRE-17, CHAIN-55: the second reading still agrees, although it takes them one by one."""
+    chain = ChangingChain(params=build_joint_params())
+    chain.play_round()
+    junk = [b"a"] * 100
+    chain.log[:] = [*junk, *chain.log[:3], *junk, *chain.log[3:], *junk]
+
+    node = Node(chain)
+    node.monitor.take([Entry(0, offset, record) for offset, record in enumerate(chain.log)])
+    node.wait(HOUR_MS)
+
+    assert node.follower.state.head == chain.state.head
+    assert node.follower.offset == len(chain.log)
+    assert node.follower.rejected.total() == 3
+    assert node.checks
+    assert not node.mismatches
+
+
+def test_a_deleted_log_is_noticed_during_a_second_reading() -> None:
+    """CHAIN-55: Kafka does not answer a request for the offsets of a topic that it lacks."""
+
+    class DeletedTopic:
+        def seek(self, positions: object) -> None:
+            pass
+
+        def starts(self) -> dict[int, int]:
+            raise TransientError("no answer", delay_s=0.01)
+
+        def require_unchanged(self) -> None:
+            raise LogLostError("deleted")
+
+    loop = HandScheduler()
+    failures: list[FlobcError] = []
+    reader = TopicReader(DeletedTopic(), loop, take=print, on_failure=failures.append)  # type: ignore[arg-type]
+    reader.read_again(Reading(0), 1, done=print)
+    reader.start({0: 1})
+
+    loop.run_until(lambda: bool(failures))
+    reader.stop(1)
+    assert [type(failure) for failure in failures] == [LogLostError]
