@@ -221,9 +221,11 @@ def test_reconfigurations_are_proved_once_in_their_order_and_name_who_may_send_p
     log = Log()
     for height in (HEIGHT + 3, HEIGHT + 4):
         header = compute_header_digest(locked.reconfigurations[0].header)
-        seal = sign(Seal(log.state.chain, log.validators[0].public_key, height, header), log.validators[0])
-        with log.refuses("CHAIN-53", f"a reconfiguration at {height}"):
-            log.send(ReconfigurationProof(height, proofs[0].header, seal.validator + seal.signature))
+        seals = [sign(Seal(log.state.chain, one.public_key, height, header), one) for one in log.validators]
+        signatures = [seal.validator + seal.signature for seal in seals]
+        for count, words in ((log.state.quorum - 1, "a quorum"), (log.state.quorum, f"a reconfiguration at {height}")):
+            with log.refuses("CHAIN-53", words):
+                log.send(ReconfigurationProof(height, proofs[0].header, b"".join(signatures[:count])))
 
     senders = []
     for proof in proofs:
