@@ -69,7 +69,11 @@ def compute_subject(state: ChainState, body: Body, scoring_pass: ScoringPass) ->
 
 def start_scoring(state: ChainState, body: Body, closing: Closing) -> ScoringRound:
     """Return the first pass for a round with these decided updates, of which at least one is accepted (JOINT-1)."""
-    weighed_body = _weigh_trusted(state, clip(state, body))
+    return build_scoring_round(state, _weigh_trusted(state, clip(state, body)), closing)
+
+
+def build_scoring_round(state: ChainState, weighed_body: Body, closing: Closing) -> ScoringRound:
+    """Return a round in its first pass. ``weighed_body`` has the weights of a full step."""
     planned_body, first_pass = plan_pass(state, weighed_body)
     return ScoringRound(
         height=state.core.height + 1,

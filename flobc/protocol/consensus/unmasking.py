@@ -20,7 +20,7 @@ from itertools import zip_longest
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Body, Closing, Reason
-from flobc.protocol.consensus.scoring_phase import compute_subject, plan_pass
+from flobc.protocol.consensus.scoring_phase import build_scoring_round, compute_subject
 from flobc.protocol.consensus.state import ChainState, MaskedList, ScoringRound, get_active_trainers
 from flobc.protocol.consensus.update_weights import hold_back, set_decisions
 from flobc.protocol.encoding import tagged
@@ -66,17 +66,7 @@ def start_unmasking(state: ChainState, cohort: Cohort, body: Body, closing: Clos
     digest = hashlib.sha256(tagged("MaskedList", state.head_digest + ids)).digest()
     masked_list = MaskedList(cohort, listed_headers, digest, divisor)
 
-    planned_body, first_pass = plan_pass(state, weighed_body)
-    return ScoringRound(
-        height=state.core.height + 1,
-        params=state.params,
-        closing=closing,
-        updates=weighed_body,
-        body=planned_body,
-        current=first_pass,
-        subject=digest,
-        masked=masked_list,
-    )
+    return replace(build_scoring_round(state, weighed_body, closing), subject=digest, masked=masked_list)
 
 
 def can_open(state: ChainState, scoring: ScoringRound, masked: MaskedList) -> bool:
