@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import itertools
 from dataclasses import replace
+from random import Random
 
 import pytest
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
@@ -446,8 +447,10 @@ def test_a_sum_of_peaks_tells_only_the_widest_range_that_a_trainer_needs():
     [(2.0**8, 0.5, 4, 5), (2.0**8, 9.0, 1, 1), (2.0**-20, 9.0, -3, -3), (0.0, 0.5, 1, 1)],
     ids=["they rise", "but not without a step", "they fall slowly", "zeros say nothing"],
 )
-def test_ranges_follow_the_updates(chain, scale, loss, lowest, highest):
-    """MASK-12."""
+def test_ranges_follow_the_updates(monkeypatch, scale, loss, lowest, highest):
+    """MASK-12. The masking keys are fixed, because one random sum of peaks in 128 hides its maximum (MASK-7)."""
+    monkeypatch.setattr("os.urandom", Random(0).randbytes)
+    chain = MaskedChain().record_keys()
     chain.scale = scale
     fix_list(chain)
     finish(chain, model=loss)
