@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from flobc.protocol.sync_schemes import count_needed
 from tests.support.delivery_check import Deliveries, DeliveryStatus, read_deliveries
 from tests.support.system import WholeSystem, whole_system
 from tests.support.system_logs import read_acknowledged
@@ -18,6 +19,7 @@ from tests.support.system_logs import read_acknowledged
 LEDGERS = 2
 LONGEST_DEATH_S = 2.0
 BLOCKS_BETWEEN_KILLS = 2
+MAX_STALENESS = 6
 LONG_S = 300.0
 MANY_UPDATES = 1_000
 """For this many, the chain never rests. Otherwise it rests a few rounds after a kill, until the victims are back."""
@@ -27,7 +29,7 @@ OPTIONS = (
     "--round-timeout=2s",
     "--sync=bap",
     "--majority-ratio=60%",
-    "--max-staleness=6",
+    f"--max-staleness={MAX_STALENESS}",
     "--max-updates-per-round=1",
 )
 
@@ -51,7 +53,7 @@ def test_every_acknowledged_update_is_decided_exactly_once_or_too_late(
         system.moving() if updates >= MANY_UPDATES else nullcontext(),
     ):
         kills = kill_until(system, updates, deaths, max_at_once, random.Random(seed))
-        system.wait_for_blocks(BLOCKS_BETWEEN_KILLS)
+        system.wait_for_blocks(MAX_STALENESS + 1)  # after these, no update from the time of the kills can be open
         with system.paused(*system.list_names("trainer")):
             system.wait_for_agreement()
             deliveries = read_deliveries(system)
@@ -70,7 +72,9 @@ def test_every_acknowledged_update_is_decided_exactly_once_or_too_late(
     require_exactly_once(deliveries)
     assert sum(statuses.values()) >= updates
     assert statuses[DeliveryStatus.VANISHED] == 0
-    assert statuses[DeliveryStatus.OPEN] == 0
+
+    # The last updates wait for the paused trainers if they are too few for a step (SYNC-30).
+    assert len(deliveries.list_open_trainers()) < count_needed(deliveries.sync, trainers)
 
 
 def kill_until(system: WholeSystem, updates: int, deaths: int, max_at_once: int, rng: random.Random) -> Counter[str]:

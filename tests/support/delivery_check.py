@@ -13,6 +13,7 @@ from flobc.chain.readers import open_chain
 from flobc.ports.topics import Topic
 from flobc.protocol.blocks import Decision, Reason
 from flobc.protocol.messages import UpdateChunk, UpdateHeader, compute_update_id, decode_record, verify_header
+from flobc.protocol.sync_schemes import SyncParams
 from tests.support.system import WholeSystem
 from tests.support.system_logs import read_acknowledged, read_seen_blocks
 from tests.support.topics import read_whole
@@ -41,7 +42,7 @@ class Deliveries:
     """Updates by id, as the topic has them, and every decision on each with its block's height."""
 
     height: int
-    max_staleness: int
+    sync: SyncParams
     headers: dict[bytes, UpdateHeader] = field(default_factory=dict)
     chunks: dict[bytes, set[int]] = field(default_factory=lambda: defaultdict(set))
     decisions: dict[bytes, list[tuple[int, Decision]]] = field(default_factory=lambda: defaultdict(list))
@@ -67,12 +68,24 @@ class Deliveries:
             return DeliveryStatus.DECIDED
         if header.base_height < self._get_last_used(header.trainer):
             return DeliveryStatus.OVERTAKEN
-        last = header.base_height + self.max_staleness  # the last head at which it may be voted on
+        last = header.base_height + self.sync.max_staleness  # the last head at which it may be voted on
         if last >= self.height:
             return DeliveryStatus.OPEN
         return (
             DeliveryStatus.LATE if last - self.get_head_at(acknowledged_s) < WHOLE_ROUNDS else DeliveryStatus.VANISHED
         )
+
+    def list_open_trainers(self) -> list[bytes]:
+        """The trainers with an acknowledged update that may still be decided."""
+        return [
+            trainer
+            for trainer, acknowledged in self.acknowledged.items()
+            if any(
+                self.judge(update, time_s) is DeliveryStatus.OPEN
+                for base, time_s in acknowledged.items()
+                for update in self.find(trainer, base)
+            )
+        ]
 
     def _get_last_used(self, trainer: bytes) -> int:
         bases = [item.base_height for _, item in self.list_accepted() if item.trainer == trainer]
@@ -92,7 +105,7 @@ def read_deliveries(system: WholeSystem) -> Deliveries:
     """Read everything; for a system in which nothing moves."""
     reader = open_chain(system.root)
     try:
-        deliveries = Deliveries(reader.height, reader.genesis.params.sync.max_staleness)
+        deliveries = Deliveries(reader.height, reader.genesis.params.sync)
         for block in read_blocks(reader):
             for decision in block.body.decisions:
                 deliveries.decisions[decision.update].append((block.height, decision))

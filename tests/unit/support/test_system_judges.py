@@ -10,6 +10,7 @@ import pytest
 
 from flobc.protocol.blocks import Decision, Reason
 from flobc.protocol.messages import Fault, UpdateHeader
+from flobc.protocol.sync_schemes import SyncParams
 from tests.integration.test_system_exactly_once import require_exactly_once
 from tests.integration.test_system_leaks import MAX_DESCRIPTORS_A_ROUND, MAX_KIB_A_ROUND
 from tests.support.delivery_check import Deliveries, DeliveryStatus
@@ -17,7 +18,8 @@ from tests.support.resources import Course
 from tests.support.system_logs import read_acknowledged, read_heads_by_height
 
 TRAINER, CHAIN, UPDATE, NEWER = b"t" * 32, b"c" * 32, b"u" * 32, b"n" * 32
-HEIGHT, STALENESS = 20, 6
+HEIGHT = 20
+SYNC = SyncParams(scheme="bap", max_staleness=6)
 
 
 def build_course(kib_a_round: float, rounds_a_descriptor: int) -> Course:
@@ -60,7 +62,7 @@ def build_decision(update: bytes, base: int, reason: Reason = Reason.ACCEPTED) -
 
 def build_deliveries(base: int) -> Deliveries:
     """A chain of a block a second and one update; block h is there from second h on."""
-    deliveries = Deliveries(HEIGHT, STALENESS, certified=[float(height) for height in range(1, HEIGHT + 1)])
+    deliveries = Deliveries(HEIGHT, SYNC, certified=[float(height) for height in range(1, HEIGHT + 1)])
     deliveries.headers = {UPDATE: build_header(base), NEWER: build_header(base + 1)}
     deliveries.chunks = defaultdict(set, {UPDATE: {0}})
     return deliveries
