@@ -43,7 +43,7 @@ chain:
   # The trust policy: penalty, flobc, none, or a plug-in. "" means what `flobc run` chooses, usually penalty.
   # It can change while the chain trains.
   trust: ""
-  # The synchronisation scheme: bsp, ssp, bap, adaptive, or a plug-in. "" means what `flobc run` chooses, usually bsp. It
+  # The synchronisation scheme: bsp, ssp, bap, or a plug-in. "" means what `flobc run` chooses, usually bsp. It
   # can change while the chain trains.
   sync: ""
   # How long a round waits for late trainers, such as 30s. "" means what `flobc run` chooses, usually 1min. It can change

@@ -41,7 +41,6 @@ parts:
           - {name: ssp 6 s, simulation: {run: {sync: ssp, round_timeout: 6s}}}
           - {name: bap, simulation: {run: {sync: bap}}}
           - {name: bap staleness 16, simulation: {run: {sync: bap, max_staleness: 16}}}
-          - {name: adaptive, simulation: {run: {sync: adaptive}}}
     measures: [settled_accuracy, accuracy_gain, worst_site_accuracy, equal_work_accuracy, height, trainings]
     charts:
       - {kind: curves, title: Test accuracy by time, x: time, lines: scheme, panels: slow trainers have}

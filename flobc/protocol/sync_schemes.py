@@ -14,19 +14,12 @@ enough updates are decided; then a timer of one round timeout starts. A round wi
 records while it waits. A timer starts at the record after which ``get_timer_ms`` first returns it, and keeps its
 duration while it runs.
 
-*Adaptive rounds.* An ``adaptive`` round waits for k trainers, and ``choose_target`` chooses k. It assumes that each
-trainer needs as much time as for the last block, and that the round lasts until the k-th trainer is finished. A faster
-trainer then contributes an update in each round. A slower one needs r rounds, and its late update is discounted to 1/r.
-The worth of a round is what all trainers contribute to it on average. The best k has the greatest worth per unit of
-time.
-
-spec/SYNC.md has the rules, and ADR 14 explains adaptive rounds. The other schemes are those of the FLoBC paper (arXiv
-2112.11873).
+spec/SYNC.md has the rules. The schemes are those of the FLoBC paper (arXiv 2112.11873).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from numbers import Integral
@@ -35,7 +28,7 @@ from flobc.protocol.context import Context
 from flobc.protocol.parameter_fields import PPM, WITHOUT_NOISE, declare, divide_up, unless, when
 from flobc.protocol.plugin_rules import build_rule_error, call_rule
 
-SCHEMES = ("bsp", "ssp", "bap", "adaptive")
+SCHEMES = ("bsp", "ssp", "bap")
 """The names of the shipped schemes. ``_SCHEMES`` says what they do."""
 
 SELECTIONS = ("uniform",)
@@ -43,6 +36,7 @@ UNBOUNDED_STALENESS = 2**31 - 1
 """A ``max_staleness`` that no chain reaches; it means "no limit"."""
 
 _MAX_COUNT = 1_000_000
+_ONE = 1 << 16
 
 
 @dataclass(frozen=True)
@@ -55,10 +49,10 @@ class SyncParams:
     )
     majority_ratio_ppm: int = declare(
         600_000,
-        "share of the awaited trainers for which a bap round waits; an adaptive round waits for this share or more",
+        "share of the awaited trainers for which a bap round waits",
         minimum=1,
         maximum=PPM,
-        read_if=(when("sync", "bap", "adaptive"),),
+        read_if=(when("sync", "bap"),),
     )
     participation_ppm: int = declare(
         PPM, "share of the trainers that is drawn for each round; the others rest", minimum=1, maximum=PPM
@@ -89,7 +83,7 @@ class SyncParams:
     min_attendance_ppm: int = declare(
         666_666,
         "share of the established trainers that have not left whose updates a round needs, even after its deadline; at "
-        "most the share for which bap, adaptive or a plug-in waits",
+        "most the share for which bap or a plug-in waits",
         maximum=PPM,
         is_rare=True,
     )
@@ -116,49 +110,6 @@ class SyncParams:
         return self.participation_ppm < PPM or self.selection not in SELECTIONS
 
 
-_ONE = 1 << 16
-
-
-def choose_target(arrivals_ms: Sequence[int], minimum: int, active: int, max_staleness: int) -> int:
-    """Return for how many of the ``active`` trainers an adaptive round waits (SYNC-16).
-
-    ``arrivals_ms`` contains, for each trainer of the last block, the time that its first update took to arrive. If it
-    is empty, the round waits for all active trainers. The result is at least ``minimum``, so that a few very fast
-    trainers cannot close rounds alone. Among the allowed numbers, it is the one whose round has the greatest worth
-    (``compute_worth``) per unit of time.
-    """
-    if not arrivals_ms:
-        return active
-    times_ms = sorted(max(1, time_ms) for time_ms in arrivals_ms)
-
-    best_target = minimum
-    best_worth = 0
-    best_ms = 1
-    for target in range(minimum, min(len(times_ms), active) + 1):
-        round_ms = times_ms[target - 1]
-        worth = compute_worth(times_ms, round_ms, max_staleness)
-        # Compare worth / time without division; on a tie the larger number wins.
-        if worth * best_ms >= best_worth * round_ms:
-            best_target = target
-            best_worth = worth
-            best_ms = round_ms
-    return best_target
-
-
-def compute_worth(times_ms: Sequence[int], round_ms: int, max_staleness: int) -> int:
-    """Return how much all trainers together contribute to a round of this length on average, in 2^-16 updates.
-
-    A trainer that needs r rounds for an update contributes one update in r rounds. The staleness discount reduces this
-    update to 1/r.
-    """
-    worth = 0
-    for time_ms in times_ms:
-        rounds = divide_up(time_ms, round_ms)
-        if rounds <= max_staleness + 1:
-            worth += _ONE // (rounds * rounds)
-    return worth
-
-
 @dataclass(frozen=True)
 class RoundView:
     """All that decides when the open round closes. Trainers are in ascending order of keys.
@@ -171,8 +122,7 @@ class RoundView:
         had_enough_at_step: Whether the round had enough updates when ``step`` began. If so, the deadline closes it.
         finished_at_step: The number of finished trainers when ``step`` began. It determines how long ``ssp`` extends
             the round.
-        arrivals_ms: How long the first update of each trainer in the last block took to arrive; only for ``adaptive``
-            and plug-ins.
+        arrivals_ms: How long the first update of each trainer in the last block took to arrive; only for plug-ins.
         known: The other values of the scheme's context.
         rule_state: The state of a plug-in when the round began.
         list_due: Returns the value of ``due``. It looks at all trainers, and most records do not need it.
@@ -206,7 +156,7 @@ class SyncScheme:
         is_lockstep: Whether a trainer has only one update per base, which must not be late.
         extends: Whether step 1 is an extension for the trainers that have not finished.
         reads_ratio: Whether a round may close with ``majority_ratio_ppm`` of the trainers.
-        reads_arrivals: Whether ``get_target`` needs ``arrivals_ms``, which takes time to compute.
+        reads_arrivals: Whether the scheme gets ``arrivals_ms``, which takes time to compute.
     """
 
     get_target: Callable[[Context], int | None] | None
@@ -225,16 +175,10 @@ def _wait_for_majority(context: Context) -> int:
     return divide_up(len(context.active) * context.params.majority_ratio_ppm, PPM)
 
 
-def _wait_for_fastest(context: Context) -> int:
-    minimum = _wait_for_majority(context)
-    return choose_target(context.arrivals_ms, minimum, len(context.active), context.params.max_staleness)
-
-
 _SCHEMES = {
     "bsp": SyncScheme(_wait_for_all, "complete", is_lockstep=True),
     "ssp": SyncScheme(_wait_for_all, "complete", extends=True),
     "bap": SyncScheme(_wait_for_majority, reads_ratio=True),
-    "adaptive": SyncScheme(_wait_for_fastest, reads_ratio=True, reads_arrivals=True),
 }
 _PLUGIN = SyncScheme(None, reads_arrivals=True)
 

@@ -33,7 +33,7 @@ from tests.support.embedded import Simulation, build_settings
 from tests.support.programs import describe_missing
 from tests.support.simulations import simulate_text
 
-SCHEMES = ("bsp", "ssp", "bap", "adaptive")
+SCHEMES = ("bsp", "ssp", "bap")
 LAST_VALIDATOR = derive_identity(0, "validator", 3).public_key
 
 

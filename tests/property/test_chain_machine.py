@@ -49,7 +49,7 @@ class AttackedChain(RuleBasedStateMachine):
     scoring = "alone"
 
     @initialize(
-        scheme=st.sampled_from(["bsp", "ssp", "bap", "adaptive"]),
+        scheme=st.sampled_from(["bsp", "ssp", "bap"]),
         policy=st.sampled_from(["none", "flobc", "penalty"]),
         max_staleness=st.integers(0, 3),
     )

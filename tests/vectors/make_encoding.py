@@ -165,7 +165,7 @@ def build_values() -> dict[str, Any]:
     values["block"] = chain.state.head
     values["state"] = chain.state.core
     values |= build_reconfiguration() | build_joint_scoring() | build_masking(chain)
-    values["sync params of an adaptive chain"] = build_params("adaptive", majority_ratio_ppm=500_000).sync
+    values["sync params of a bap chain"] = build_params("bap", majority_ratio_ppm=500_000).sync
     return values
 
 

@@ -13,7 +13,6 @@ attacks:
   zero: [claim]
 omniscientAttacks: [free_rider, copycat, alie, ipm, min_max, adaptive, false_statistics]
 sync:
-  adaptive: []
   bap: []
   bsp: []
   ssp: []

@@ -12,6 +12,7 @@ from flobc.numerics.shares import CLIPPED_MEAN, get_traits, minimum_updates
 from flobc.protocol.blocks import Reason
 from flobc.protocol.consensus.trainer_sampling import count_sample
 from flobc.protocol.parameter_fields import PPM
+from flobc.protocol.sync_schemes import get_scheme
 from flobc.protocol.trust import POLICIES
 from flobc.research.attacks.byzantine_validators import FalseVotes
 from flobc.research.attacks.registry import parse_validator_attack
@@ -153,8 +154,8 @@ def _describe_knowledge(result: RunResult, seen: Seen) -> Iterator[str]:
     if not pairs:
         return
 
-    if result.state.params.sync.scheme == "adaptive":
-        yield "Attackers waited for the honest updates, so the scheme adaptive took them for slow and waited longer."
+    if get_scheme(result.state.params.sync).reads_arrivals:
+        yield "Attackers waited for the honest updates, so the scheme got later arrival times for them."
 
     forged_updates_text = show_count(len(pairs), "forged update")
     num_blind = sum(not seen_ids for seen_ids, _ in pairs)

@@ -35,7 +35,7 @@ def list_causes(result):
     return [item.cause for item in compute_attendance(result.state.params, result.state.core).absences]
 
 
-@pytest.mark.parametrize("sync", ["bsp", "ssp", "bap", "adaptive"])
+@pytest.mark.parametrize("sync", ["bsp", "ssp", "bap"])
 def test_trainers_that_leave_and_return_cost_no_deadline(sync):
     """SYNC-23, SYNC-24."""
     result = run([LEAVE, {"at": "9s", "what": "return", "trainers": [0]}], sync)

@@ -40,7 +40,7 @@ def read(chain: Chain, start: ChainState, records: list[bytes]) -> tuple[ChainSt
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap", "adaptive"])
+@pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
 def test_a_log_without_its_beginning_gives_the_same_state(scheme: str) -> None:
     """CHAIN-20."""
     chain = play(scheme)

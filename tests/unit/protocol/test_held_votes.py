@@ -23,7 +23,7 @@ def judge(chain: Chain, *trainers: int) -> rules.ValidatorRole:
     return rules.on_scored(role, [rules.build_score_vote(compute_update_id(item), 0, 1) for item in headers])
 
 
-@pytest.mark.parametrize(("scheme", "enough"), [("bsp", 5), ("ssp", 5), ("bap", 3), ("adaptive", 5)])
+@pytest.mark.parametrize(("scheme", "enough"), [("bsp", 5), ("ssp", 5), ("bap", 3)])
 def test_votes_are_due_when_the_validator_has_judged_what_the_round_waits_for(scheme: str, enough: int) -> None:
     chain = Chain(trainers=5, params=build_params(scheme))
     actual = [rules.are_votes_due(judge(chain, *range(judged)), chain.state) for judged in range(1, 6)]

@@ -79,7 +79,7 @@ def mute(chain: Chain, validator: int) -> None:
     chain.send(chain.evidence(*(sign(Seal(chain.state.chain, signer.public_key, 1, digest(n)), signer) for n in "ab")))
 
 
-@pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap", "adaptive"])
+@pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
 def test_an_honest_round_takes_one_pass_and_costs_no_trust(scheme):
     """JOINT-1, JOINT-3, JOINT-10."""
     chain = start(4, scheme, majority_ratio_ppm=1_000_000)

@@ -15,11 +15,11 @@ from flobc.protocol.consensus.trainer_sampling import Selection, compute_seed
 from flobc.protocol.context import Trainer, Update
 from flobc.protocol.encoding import tagged
 from flobc.protocol.genesis import SCORE_ONE
-from flobc.protocol.messages import Fault, Status
+from flobc.protocol.messages import Fault, Status, Vote
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.plugin_rules import set_function
 from flobc.protocol.sync_schemes import SyncParams
-from tests.support.dialogue import HEIGHT, Chain, build_params, digest
+from tests.support.dialogue import HEIGHT, Chain, build_batch, build_params, digest
 
 _numbers = itertools.count()
 
@@ -61,6 +61,20 @@ def test_a_scheme_sees_the_decided_updates_and_keeps_the_state_of_its_last_call(
     chain.commit()
     chain.play_round(0, 1)
     assert (scheme.contexts[-1].arrivals_ms, chain.state.core.scheme_state) == ((1, 1), b"xx")
+
+
+def test_arrivals_are_the_lower_medians_of_the_votes_in_the_last_block():
+    """SYNC-15: a liar's elapsed time moves nothing beyond the honest ones."""
+    chain = Chain(trainers=2, params=build_params(Plugin(lambda context: 2).name))
+    assert chain.state.round_view.arrivals_ms == ()
+    for trainer, times_ms in ((0, (300, 310, 9_000_000)), (1, (700, 710, 1))):
+        update = chain.update(trainer)
+        for validator, elapsed_ms in enumerate(times_ms):
+            vote = Vote(update.update_id, 0, Fault.NONE, elapsed_ms)
+            timed = build_batch(chain.state, chain.validators[validator].public_key, (update,), [vote])
+            chain.say(timed, chain.validators[validator])
+    chain.commit()
+    assert sorted(chain.state.round_view.arrivals_ms) == [310, 700]
 
 
 def test_a_shipped_scheme_or_selection_drops_the_state_of_a_plugin_before_it():

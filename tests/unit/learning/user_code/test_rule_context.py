@@ -242,7 +242,7 @@ def test_accomplices_from_a_notebook_see_the_senders_and_all_count(monkeypatch):
     [
         ({"trust": lambda context: dict.fromkeys(context.trainers, 50)}, "4 trainers ended at 0.1 or 2"),
         ({"attack": "zero@0.5", "encryption": False}, "did not get 1 update of attackers"),
-        ({"attack": "ipm@0.25", "sync": "adaptive"}, "took them for slow"),
+        ({"attack": "ipm@0.25", "sync": lambda context: len(context.active)}, "later arrival times"),
         ({"scenario": {"attacks": {"validators": ["collusion@0.25"]}}}, "had no effect"),
     ],
 )
