@@ -6,18 +6,15 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
+from collections.abc import Callable, Iterable
 from functools import partial
-from itertools import groupby
 
 from flobc.errors import LogLostError
 from flobc.node.chain_followers import LiveFollower
 from flobc.ports.scheduler import Scheduler
-from flobc.ports.topics import FRAME_BYTES, Entry
+from flobc.ports.topics import Entry
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import Step
-from flobc.protocol.messages import SHORTEST_SIGNED_BYTES
 from flobc.protocol.roles.log_divergence import (
     CHECKED_BLOCKS,
     Dissent,
@@ -96,29 +93,13 @@ class LogMonitor:
 
     def take(self, entries: Iterable[Entry]) -> None:
         """Pass records to the follower, in the order of the log."""
-        for is_too_short, run in groupby(entries, key=lambda entry: len(entry.value) < SHORTEST_SIGNED_BYTES):
-            if is_too_short:
-                self._take_as_one(list(run))
-            else:
-                for entry in run:
-                    self._take_as_one([entry])
+        for entry in entries:
+            self._reading = advance_reading(self._reading, entry.offset, entry.value)
+            self._follower.take([entry])
 
         # Dissent hastens only one check for each block, so that repeating it gains nothing.
         if not self._has_checked_dissent and is_contradicted(self._follower.state, self._dissent):
             self._has_checked_dissent = self._check()
-
-    def _take_as_one(self, run: Sequence[Entry]) -> None:
-        """Pass on a single record, or one of zeros that is as long as a run of records that are too short to be valid.
-
-        A megabyte holds over 100,000 of those, and rejecting each would cost more than any other flood.
-        """
-        for entry in run:
-            self._reading = advance_reading(self._reading, entry.offset, entry.value)
-
-        last = run[-1]
-        if len(run) > 1:
-            last = replace(last, value=bytes(sum(len(entry.value) + FRAME_BYTES for entry in run)))
-        self._follower.take([last])
 
     def _begin_height(self) -> None:
         """Forget what concerned the last height, and wait for the next block."""

@@ -6,17 +6,18 @@ import logging
 import queue
 import threading
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
+from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
 from flobc.errors import FlobcError, TransientError
 from flobc.ports.scheduler import Scheduler
-from flobc.ports.topics import Entry, Topic
+from flobc.ports.topics import FRAME_BYTES, Entry, Topic
 from flobc.protocol.consensus.state import ChainState
-from flobc.protocol.messages import UpdateHeader, read_signed
+from flobc.protocol.messages import UpdateHeader, is_garbage, read_signed
 from flobc.protocol.roles.log_divergence import Reading, advance_reading
 
 POLL_S = 0.5
@@ -61,6 +62,29 @@ def compute_log_pause_s(state: ChainState) -> float:
     return min(state.head.header.num_decisions * state.quorum * LOG_PAUSE_S, LONGEST_LOG_PAUSE_S)
 
 
+def merge_garbage(entries: Sequence[Entry]) -> list[Entry]:
+    """Return a batch in which one record stands for all garbage of a partition (WIRE-17).
+
+    A megabyte holds over 100,000 tiny records, and rejecting each would cost more than any other flood. The merged
+    record takes the place of the last one. It has a zero for each byte that they took, so a flood is still noticed.
+    """
+    kept_indices = []
+    last_indices: dict[int, int] = {}  # of the garbage, by partition
+    garbage_bytes: dict[int, int] = defaultdict(int)
+    for index, entry in enumerate(entries):
+        if is_garbage(entry.value):
+            last_indices[entry.partition] = index
+            garbage_bytes[entry.partition] += len(entry.value) + FRAME_BYTES
+        else:
+            kept_indices.append(index)
+
+    merged_entries = {
+        index: replace(entries[index], value=bytes(garbage_bytes[partition] - FRAME_BYTES))  # it has one frame itself
+        for partition, index in last_indices.items()
+    }
+    return [merged_entries.get(index, entries[index]) for index in sorted([*kept_indices, *merged_entries])]
+
+
 class _SecondReading(NamedTuple):
     start: Reading
     end: int
@@ -76,7 +100,7 @@ class TopicReader:
     Args:
         topic: The topic, which no other thread may read.
         scheduler: The loop on which ``take`` and ``on_failure`` are called.
-        take: Gets each batch of records.
+        take: Gets each batch of records, after ``merge_garbage``.
         on_failure: Gets an error that no retry can fix. The reader then ends.
         get_pause_s: Returns how long to pause. It is called on the reader's thread, also during the pause, which it
             can so shorten.
@@ -176,7 +200,7 @@ class TopicReader:
             if entries:
                 self._positions.update((entry.partition, entry.offset + 1) for entry in entries)
                 self._room.acquire()  # blocks while too many batches wait for the loop
-                self._scheduler.post(partial(self._deliver, generation, entries))
+                self._scheduler.post(partial(self._deliver, generation, merge_garbage(entries)))
                 self._pause(entries)
 
     def _seek(self, positions: Mapping[int, int]) -> None:

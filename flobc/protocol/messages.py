@@ -39,6 +39,8 @@ NO_SIGNATURE = bytes(64)
 _CHAIN = slice(1, 33)
 _SENDER = slice(33, 65)
 SHORTEST_SIGNED_BYTES = _SENDER.stop + len(NO_SIGNATURE)
+SHORTEST_RECORD_BYTES = 45
+"""The length of a chunk without a proof and without a payload. Each other valid record contains a signature."""
 
 
 class Fault(enum.IntEnum):
@@ -691,6 +693,11 @@ def encode_record(message: Record) -> bytes:
 def find_kind(data: bytes) -> type[Record] | None:
     """Return the message class that a record's first byte names, or None if there is none."""
     return _TYPES.get(data[0]) if data else None
+
+
+def is_garbage(data: bytes) -> bool:
+    """Return whether a record is too short or has no known type, so that it is invalid in any state (WIRE-17)."""
+    return len(data) < SHORTEST_RECORD_BYTES or data[0] not in _TYPES
 
 
 def get_chain(data: bytes) -> bytes:

@@ -23,7 +23,7 @@ from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import Step
 from flobc.protocol.encoding import U64, Digest, Key, decode
-from flobc.protocol.messages import Ready, Seal, get_record_type
+from flobc.protocol.messages import Ready, Seal, get_record_type, is_garbage
 
 CHECK_MARGIN_MS = 10_000
 """A round without all its trainers takes its timeout and a little more. The first check comes this much later."""
@@ -44,14 +44,20 @@ _ROUND_RULES = ("ROUND-13", "ROUND-14", "ROUND-15")
 
 @dataclass(frozen=True)
 class Reading:
-    """How far a node has read: the next offset, and a running digest over all records, valid or not, and offsets."""
+    """How far a node has read: the next offset, and a running digest over the records, valid or not, and offsets."""
 
     offset: int
     digest: bytes = NO_DIGEST
 
 
 def advance_reading(reading: Reading, offset: int, record: bytes) -> Reading:
-    """Return the reading after the record at this offset."""
+    """Return the reading after the record at this offset.
+
+    The digest leaves out garbage, because a reader merges it differently each time. It has no effect in any state.
+    """
+    if is_garbage(record):
+        return Reading(offset + 1, reading.digest)
+
     digest = hashlib.sha256(reading.digest + offset.to_bytes(8, "big"))
     digest.update(record)
     return Reading(offset + 1, digest.digest())

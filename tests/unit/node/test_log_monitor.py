@@ -12,7 +12,7 @@ from flobc.errors import FlobcError, LogLostError, TransientError
 from flobc.node.chain_followers import LiveFollower
 from flobc.node.log_monitor import LogMonitor
 from flobc.node.schedulers import VirtualScheduler
-from flobc.node.topic_threads import TopicReader
+from flobc.node.topic_threads import TopicReader, merge_garbage
 from flobc.ops.doctor import check_progress
 from flobc.ports.topics import Entry
 from flobc.protocol.blocks import compute_header_digest
@@ -210,20 +210,24 @@ def test_nodes_and_the_doctor_say_what_split_seals_mean(
     assert ("(2 and 2 seals, but 3 must agree)" in finding.message, finding.level == "problem") == (is_final, is_final)
 
 
-def test_a_run_of_too_short_records_is_rejected_once_and_hides_no_valid_record() -> None:
-    """WIRE-17, CHAIN-55: the second reading still agrees, although it takes them one by one."""
+@pytest.mark.parametrize("batch_size", [7, 150, 1_000])
+def test_merged_garbage_hides_no_valid_record_and_does_not_change_the_reading(batch_size: int) -> None:
+    """WIRE-17, CHAIN-55: the second reading agrees, wherever the batches of the first one ended."""
     chain = ChangingChain(params=build_joint_params())
     chain.play_round()
-    junk = [b"a"] * 100
-    chain.log[:] = [*junk, *chain.log[:3], *junk, *chain.log[3:], *junk]
+    garbage = [b"\x01"] * 100
+    chain.log[:] = [*garbage, *chain.log[:3], *garbage, *chain.log[3:], *garbage]
 
     node = Node(chain)
-    node.monitor.take([Entry(0, offset, record) for offset, record in enumerate(chain.log)])
+    entries = [Entry(0, offset, record) for offset, record in enumerate(chain.log)]
+    starts = range(0, len(entries), batch_size)
+    for start in starts:
+        node.monitor.take(merge_garbage(entries[start : start + batch_size]))
     node.wait(HOUR_MS)
 
     assert node.follower.state.head == chain.state.head
     assert node.follower.offset == len(chain.log)
-    assert node.follower.rejected.total() == 3
+    assert 0 < node.follower.rejected.total() <= len(starts)
     assert node.checks
     assert not node.mismatches
 

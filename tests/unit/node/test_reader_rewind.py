@@ -10,13 +10,14 @@ import pytest
 from flobc.node.schedulers import WallScheduler
 from flobc.node.topic_threads import TopicReader
 from flobc.ports.topics import Entry
+from flobc.protocol.messages import UpdateChunk, encode_record
 from tests.support.memory_topics import MemoryBroker
 from tests.support.waiting import PATIENCE_S
 
 
 def test_a_rewound_reader_hands_over_everything_again_and_in_order() -> None:
     topic = MemoryBroker().open("log")
-    values = [bytes([number]) for number in range(5)]
+    values = [encode_record(UpdateChunk(bytes(32), number, (), b"")) for number in range(5)]
     for value in values:
         topic.append(b"", value)
     with ThreadPoolExecutor(1) as executor:

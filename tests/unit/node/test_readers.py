@@ -10,8 +10,9 @@ import pytest
 
 from flobc.errors import DataError, FlobcError, TransientError
 from flobc.node.schedulers import WallScheduler
-from flobc.node.topic_threads import MAX_WAITING_BATCHES, TopicReader
-from flobc.ports.topics import Entry
+from flobc.node.topic_threads import MAX_WAITING_BATCHES, TopicReader, merge_garbage
+from flobc.ports.topics import FRAME_BYTES, Entry
+from flobc.protocol.messages import UpdateChunk, encode_record
 from tests.support.hand_scheduler import HandScheduler
 from tests.support.memory_topics import MemoryBroker, MemoryTopic
 from tests.support.waiting import PATIENCE_S
@@ -21,6 +22,11 @@ from tests.support.waiting import PATIENCE_S
 def scheduler() -> Iterator[WallScheduler]:
     with ThreadPoolExecutor(1) as pool:
         yield WallScheduler(pool, attended=True)
+
+
+def build_record(number: int) -> bytes:
+    """Return one of the shortest records that are no garbage."""
+    return encode_record(UpdateChunk(bytes(32), number, (), b""))
 
 
 class Reading:
@@ -58,22 +64,43 @@ def test_records_arrive_in_order_on_the_loops_thread(scheduler: WallScheduler) -
     reading = Reading(topic, scheduler)
     reading.reader.start({0: 0})
     for number in range(100):
-        writer.append(b"", b"%d" % number)
+        writer.append(b"", build_record(number))
     scheduler.run_until(lambda: len(reading.entries) == 100)
     reading.reader.stop(PATIENCE_S)
-    assert [entry.value for entry in reading.entries] == [b"%d" % number for number in range(100)]
+    assert [entry.value for entry in reading.entries] == [build_record(number) for number in range(100)]
     assert reading.threads == {threading.get_ident()}
+
+
+def test_the_garbage_of_a_read_reaches_the_loop_as_one_record(scheduler: WallScheduler) -> None:
+    """WIRE-17."""
+    topic = MemoryBroker().open("updates")
+    for value in (b"\x01", build_record(0), b"\x01", b"\x01"):
+        topic.append(b"", value)
+
+    reading = Reading(topic, scheduler)
+    reading.reader.start({0: 0})
+    scheduler.run_until(lambda: bool(reading.entries))
+    reading.reader.stop(PATIENCE_S)
+    assert reading.entries == [Entry(0, 1, build_record(0)), Entry(0, 3, bytes(3 + 2 * FRAME_BYTES))]
+
+
+def test_each_partition_keeps_its_order_its_last_offset_and_the_size_of_its_garbage() -> None:
+    """WIRE-17."""
+    chunks = [Entry(0, 1, build_record(0)), Entry(0, 3, build_record(1))]
+    batch = [Entry(0, 0, b""), Entry(1, 7, b"\xff" * 99), chunks[0], Entry(0, 2, b"\x01"), chunks[1]]
+
+    assert merge_garbage(batch) == [Entry(1, 7, bytes(99)), chunks[0], Entry(0, 2, bytes(1 + FRAME_BYTES)), chunks[1]]
 
 
 def test_starts_at_the_given_offset(scheduler: WallScheduler) -> None:
     topic = MemoryBroker().open("log")
     for number in range(4):
-        topic.append(b"", b"%d" % number)
+        topic.append(b"", build_record(number))
     reading = Reading(topic, scheduler)
     reading.reader.start({0: 3})
     scheduler.run_until(lambda: bool(reading.entries))
     reading.reader.stop(PATIENCE_S)
-    assert reading.entries == [Entry(0, 3, b"3")]
+    assert reading.entries == [Entry(0, 3, build_record(3))]
 
 
 def test_an_unreachable_topic_is_retried(scheduler: WallScheduler) -> None:
@@ -94,7 +121,7 @@ def test_a_permanent_error_is_reported_on_the_loop_and_ends_the_reader(scheduler
     broker = MemoryBroker()
     topic = broker.open("log")
     for number in range(3):
-        topic.append(b"", b"%d" % number)
+        topic.append(b"", build_record(number))
     broker.forget("log", 0, 2)
     reading = Reading(topic, scheduler)
     reading.reader.start({0: 0})

@@ -139,5 +139,12 @@ def test_the_time_between_checks_doubles_up_to_ten_minutes(timeout_ms, delays_ms
 
 def test_a_reading_covers_each_record_with_its_offset():
     """CHAIN-55."""
-    expected = hashlib.sha256(MODEL + (7).to_bytes(8) + b"record").digest()
-    assert advance_reading(Reading(5, MODEL), 7, b"record") == Reading(8, expected)
+    record = b"\x01" * 45
+    expected = hashlib.sha256(MODEL + (7).to_bytes(8) + record).digest()
+    assert advance_reading(Reading(5, MODEL), 7, record) == Reading(8, expected)
+
+
+@pytest.mark.parametrize("garbage", [b"", b"\x01" * 44, bytes(500)])
+def test_garbage_moves_only_the_offset_of_a_reading(garbage: bytes):
+    """CHAIN-55, WIRE-17."""
+    assert advance_reading(Reading(5, MODEL), 7, garbage) == Reading(8, MODEL)
