@@ -12,7 +12,6 @@ _ADVICE = {
     "low_trust": "Check the labels and preprocessing of {}, whose updates lost weight for low trust.",
     "low_score": "Check the labels and preprocessing of {}, whose updates were rejected for their scores.",
     "fault": "Check the release and the task of {}, whose updates were faulty.",
-    "duplicate": "Find out who has the same data as {}, or who copies whom, because updates were identical.",
     "shortened": "Check the scale of the data of {}, whose updates were shortened.",
     "late": "Find a faster machine for {}, whose updates arrived late.",
     "rule": "Check the data of {}, whose weight the aggregation rule lowered.",

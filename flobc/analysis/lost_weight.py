@@ -33,12 +33,8 @@ Trainers with few classes often get only half of theirs, and the other trainers 
 _SITE_LIMIT = 0.6
 """The same for a site, whose data no other trainer has. Unusual sites that lost five points kept less."""
 
-Cause = Literal["low_trust", "low_score", "fault", "duplicate", "shortened", "late", "rule"]
-_REJECTIONS: dict[Reason, Cause] = {
-    Reason.LOW_SCORE: "low_score",
-    Reason.FAULT: "fault",
-    Reason.DUPLICATE: "duplicate",
-}
+Cause = Literal["low_trust", "low_score", "fault", "shortened", "late", "rule"]
+_REJECTIONS: dict[Reason, Cause] = {Reason.LOW_SCORE: "low_score", Reason.FAULT: "fault"}
 _FAULTS = {
     Fault.BAD_LENGTH: "payloads of the wrong length",
     Fault.BAD_ENCODING: "payloads that validators could not decode",
@@ -186,8 +182,6 @@ def _explain(params: ChainParams, cause: Cause, detail: tuple[int, ...]) -> str:
             return "validators rejected them for their low scores"
         case "fault":
             return f"it sent {_FAULTS[Fault(detail[0])]}"
-        case "duplicate":
-            return "they were identical to other updates"
         case "shortened":
             return f"they were far longer than the others, and were typically shortened to {detail[0]}% of their length"
         case "late":

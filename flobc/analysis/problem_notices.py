@@ -75,7 +75,6 @@ _LOST_WEIGHT_ADVICE: dict[Cause, str] = {
     "low_trust": "Check its labels and preprocessing.",
     "low_score": "Check its labels and preprocessing.",
     "fault": "Check that it runs the chain's release and task, and that its training does not diverge.",
-    "duplicate": "Check whether two trainers have the same data.",
     "shortened": "Check the scale of its data.",
     "late": "Give it a faster machine or fewer training steps.",
     "rule": "Check its data.",

@@ -1,8 +1,8 @@
 """Summarise a block or a trainer as one row, for progress output, results, reports and ``RunResult.history``.
 
 A decided update is one of three things. It is *accepted*; or it is *rejected* for a fault, a low score or low trust; or
-it is valid but *unused*, because a newer or an identical one took its place, or because the aggregation rule or the
-backstop *left it out*.
+it is valid but *unused*, because a newer one took its place, or because the aggregation rule or the backstop *left it
+out*.
 """
 
 from __future__ import annotations
@@ -24,7 +24,6 @@ _REASONS = {
     Reason.LOW_SCORE: "rejected for its score",
     Reason.FAULT: "rejected for a fault",
     Reason.SUPERSEDED: "replaced by a newer update",
-    Reason.DUPLICATE: "identical to another update",
     Reason.LOW_TRUST: "rejected for low trust",
     Reason.BACKSTOP: "left out by the backstop",
     Reason.TOO_FEW: "left out, because too few updates were usable",
@@ -286,7 +285,7 @@ def describe_block(genesis: Genesis, block: Block) -> dict[str, object]:
         "unused": [
             describe_decision(genesis, item)
             for item in block.body.decisions
-            if item.is_left_out or item.reason in (Reason.SUPERSEDED, Reason.DUPLICATE)
+            if item.is_left_out or item.reason is Reason.SUPERSEDED
         ],
         "evidence": len(block.body.evidence),
     }

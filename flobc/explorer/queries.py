@@ -15,7 +15,7 @@ MAX_POINTS = 400
 RATE_BLOCKS = 20
 """Number of newest blocks from which the rounds per minute are computed."""
 MIN_PREFIX = 4
-UNUSED = ("superseded", "duplicate", "left out")
+UNUSED = ("superseded", "left out")
 """Outcomes of updates that were neither accepted nor rejected."""
 MAX_FOUND = 20
 RECENT_UPDATES = 10

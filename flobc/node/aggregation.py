@@ -143,7 +143,7 @@ class UpdateEngine:
         """
         try:
             if self._masked is not None:
-                validate_masked(self._masked, read(), header.trainer)
+                validate_masked(self._masked, read())
                 return CheckedPayload(None, Fault.NONE)
 
             if base is None:

@@ -28,8 +28,6 @@ from flobc.protocol.masking import (
 from flobc.protocol.messages import MaskedFields
 from flobc.protocol.update_protection import MASKED, get_protection
 
-_AUTHOR_TAG = tagged("Author", b"")
-
 
 class MaskedUpdate(NamedTuple):
     """The payload of a masked update, its part of the header, and how many of its values had to be clipped."""
@@ -80,8 +78,7 @@ def mask_update(coding: MaskedCoding, update: Vector, trainer: Party, threshold:
     # The header has the peaks followed by a 0, which must be 0 again in the sum once the masks are removed.
     fields = MaskedFields(dealing.share_digests, mask_peaks([*peaks, 0], dealing.seeds))
 
-    first_chunk = dealing.boxes + _AUTHOR_TAG + trainer.key
-    return MaskedUpdate((first_chunk, *map(bytes, chunks)), fields, num_clipped)
+    return MaskedUpdate((dealing.boxes, *map(bytes, chunks)), fields, num_clipped)
 
 
 def _add_masks(coding: MaskedCoding, index: int, chunk: bytearray, seeds: Seeds) -> None:
@@ -89,21 +86,14 @@ def _add_masks(coding: MaskedCoding, index: int, chunk: bytearray, seeds: Seeds)
         coding.add(index, chunk, mask, sign)
 
 
-def validate_masked(coding: MaskedCoding, chunks: Sequence[bytes], trainer: bytes) -> None:
-    """Check a masked payload that ``trainer`` has signed. Any bytes of the right length are numbers (MASK-7, MASK-15).
+def validate_masked(coding: MaskedCoding, chunks: Sequence[bytes]) -> None:
+    """Check a masked payload. Any bytes of the right length are numbers (MASK-7).
 
     Raises:
-        PayloadFault: ``bad_length`` if the chunks do not fit the model, or ``bad_keys`` for a copy of another
-            trainer's payload.
+        PayloadFault: ``bad_length`` if the chunks do not fit the model.
     """
     if [len(chunks[index]) for index in range(1, len(chunks))] != coding.chunk_bytes:
         raise PayloadFault("bad_length", "a masked update whose chunks do not fit the model")
-
-    # The first chunk ends with its author's key, which exposes a copy. A copy from which that ending was removed is
-    # a different payload, and so cannot displace the original.
-    ending = bytes(chunks[0][-len(_AUTHOR_TAG + trainer) :])
-    if ending.startswith(_AUTHOR_TAG) and not ending.endswith(trainer):
-        raise PayloadFault("bad_keys", "a masked update that names another trainer as its author")
 
 
 def open_chunk(coding: MaskedCoding, index: int, payloads: Sequence[Sequence[bytes]], seeds: Seeds) -> bytearray:

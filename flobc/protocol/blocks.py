@@ -45,14 +45,13 @@ class Reason(enum.IntEnum):
     LOW_SCORE = 1
     FAULT = 2
     SUPERSEDED = 3
-    DUPLICATE = 4
-    LOW_TRUST = 5
+    LOW_TRUST = 4
     """The trainer's earlier updates did harm. This one was scored, so that its trust can return (JOINT-2)."""
-    BACKSTOP = 6
+    BACKSTOP = 5
     """The update was accepted, but the block takes no step (JOINT-9)."""
-    TOO_FEW = 7
+    TOO_FEW = 6
     """The update was accepted, but too few others were, so a step would reveal it (ROUND-19)."""
-    NOT_UNMASKED = 8
+    NOT_UNMASKED = 7
     """The update was accepted, but the round's masks could not be removed from the sum (MASK-11)."""
 
 
@@ -140,8 +139,8 @@ class Decision:
 
     @property
     def is_scored(self) -> bool:
-        """Whether the update competed for a share: it has no fault, and is neither a duplicate nor superseded."""
-        return self.reason not in (Reason.FAULT, Reason.SUPERSEDED, Reason.DUPLICATE)
+        """Whether the update competed for a share: it has no fault, and is not superseded."""
+        return self.reason not in (Reason.FAULT, Reason.SUPERSEDED)
 
     @property
     def is_rejected(self) -> bool:

@@ -146,7 +146,7 @@ def _select_counted(results: Sequence[Update]) -> dict[bytes, Update]:
 
     This is a faulty update if there is one, or else the used update, or else the rejected update with the lowest score.
 
-    An accepted update that was not used (superseded, or a copy of another one) does not count at all.
+    A superseded update does not count at all.
     """
     counted: dict[bytes, Update] = {}
     for result in sorted(results, key=_precedence):

@@ -1,6 +1,7 @@
 """An adversary owns the broker, f validators and one ledger. It can stall a chain, but not fork or steer it.
 
 The broker drops, delays, reorders and replays records, loses the end of a log, and shows validators different logs.
+One trainer may copy the updates of others, which the broker can deliver before the originals.
 When it behaves again, the chain must continue without the lying validators, and trainers must get its blocks.
 """
 
@@ -112,10 +113,12 @@ class Adversary(RuleBasedStateMachine):
         chain=st.sampled_from(list(CHAINS)),
         num_validators=st.sampled_from([4, 4, 4, 7]),  # seven take three times as long
         ledger=st.sampled_from(["stale", "forged", "stateless"]),
+        copies=st.booleans(),
     )
-    def start(self, chain, num_validators, ledger):
+    def start(self, chain, num_validators, ledger, copies):
+        has_copier = copies and chain != "masked"  # any trainer can spoil a masked sum, and so stop all progress
         self.directory = TemporaryDirectory()
-        self.network = Network(CHAINS[chain], Path(self.directory.name), num_validators)
+        self.network = Network(CHAINS[chain], Path(self.directory.name), num_validators, has_copier=has_copier)
         self.ledger_lie = ledger
         self.has_failed = False
 
@@ -201,12 +204,12 @@ class Adversary(RuleBasedStateMachine):
                 assert scores == compute_scores(closed.body)
 
     def check_attendance(self):
-        """SYNC-29, SYNC-30: each step has two thirds of the trainers that have neither left nor been removed."""
+        """SYNC-30, ROUND-11: two thirds of the trainers that have not left or been removed compete for each step."""
         left = {trainer.key.public_key for trainer in self.network.trainers if trainer.has_left}
         for closed in self.network.history.closed:
             if any(decision.is_aggregated for decision in closed.body.decisions):
                 members = self.network.history.cores[closed.template.state].trainers.keys()
-                attending = {decision.trainer for decision in closed.body.decisions}
+                attending = {decision.trainer for decision in closed.body.decisions if decision.is_scored}
                 assert 3 * len(attending) >= 2 * len(members - left)
 
     def check_seals(self):

@@ -354,7 +354,7 @@ class AttackedChain(RuleBasedStateMachine):
 
     @invariant()
     def nothing_is_used_twice(self):
-        """ROUND-3, ROUND-11: no update in two blocks; used bases rise; no payload twice in a block."""
+        """ROUND-3, ROUND-11: no update in two blocks; used bases rise."""
         blocks = getattr(self, "chain", None) and self.chain.blocks
         if not blocks:
             return
@@ -365,12 +365,6 @@ class AttackedChain(RuleBasedStateMachine):
             for item in block.accepted:
                 assert item.base_height > bases.get(item.trainer, -1)
                 bases[item.trainer] = item.base_height
-            roots = [
-                header.payload_root
-                for item, header in zip(block.body.decisions, block.body.headers, strict=True)
-                if item.reason is Reason.ACCEPTED
-            ]
-            assert len(roots) == len(set(roots))
 
     def teardown(self):
         """CHAIN-10, CHAIN-11: a replica that reads junk and every record twice is where this one is."""

@@ -22,7 +22,6 @@ from flobc.node.masked_updates import apply_masked_sum, build_masked_coding, ope
 from flobc.protocol import masking
 from flobc.protocol.blocks import FACTOR_ONE
 from flobc.protocol.consensus import round_decisions, unmasking
-from flobc.protocol.encoding import tagged
 from flobc.protocol.masking import Party, open_box
 from flobc.protocol.messages import Endorsement, Fault, SeedShares, UpdateHeader, sign
 from flobc.protocol.roles import masking_duties
@@ -54,7 +53,7 @@ class Attack:
 
         def watch(trainer, threshold):
             dealing = deal(trainer, threshold)
-            self.dealings[dealing.boxes + tagged("Author", trainer.key)] = dealing
+            self.dealings[dealing.boxes] = dealing
             return dealing
 
         with pytest.MonkeyPatch.context() as patch:

@@ -58,6 +58,7 @@ from flobc.protocol.messages import (
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.roles.log_divergence import Reading, advance_reading
+from flobc.protocol.sync_schemes import is_k_allowed
 from flobc_validator.log_recovery import LogRecovery
 from tests.support.dialogue import build_batch, build_genesis, build_result, digest, identities, identity
 from tests.support.hand_scheduler import HandScheduler
@@ -246,6 +247,22 @@ class Trainer(Follower):
         self.sent.append(encode_record(payload.header))
 
 
+class Copier(Trainer):
+    """An attacker that publishes the updates of other trainers as its own, as many from each base as it may."""
+
+    def _send_update(self, payload: Payload) -> None:
+        own = payload.header
+        if own.k > 0:
+            return
+
+        payloads = self._network.payloads.values()
+        originals = [item for item in payloads if (item.header.base_height, item.header.k) == (own.base_height, 0)]
+        for k, original in enumerate(originals or [payload]):
+            if is_k_allowed(self.state.params.sync, k):
+                header = sign(replace(original.header, trainer=own.trainer, k=k), self.key)
+                super()._send_update(Payload(header, original.chunks))
+
+
 @dataclass(frozen=True)
 class Plot:
     """What the adversary does for a while. The default is to behave.
@@ -287,9 +304,12 @@ class History:
 
 
 class Network:
-    """The nodes of one chain, and the logs of its broker. ``newest_state`` is what an honest ledger shows."""
+    """The nodes of one chain, and the logs of its broker. ``newest_state`` is what an honest ledger shows.
 
-    def __init__(self, params: ChainParams, directory: Path, num_validators: int) -> None:
+    With ``has_copier``, the first trainer is a ``Copier``.
+    """
+
+    def __init__(self, params: ChainParams, directory: Path, num_validators: int, *, has_copier: bool = False) -> None:
         genesis = build_genesis(validators=num_validators, trainers=NUM_TRAINERS, params=params)
         self.genesis = replace(genesis, model=MODEL, training=encode_train_settings(TrainSettings()))
         self.initial_state = self.newest_state = build_initial_state(self.genesis)
@@ -310,6 +330,8 @@ class Network:
         self.validators = [Validator(self, index, key, self.logs[0]) for index, key in enumerate(honest_keys)]
         trainer_keys = identities("trainer", NUM_TRAINERS)
         self.trainers = [Trainer(self, index, key) for index, key in enumerate(trainer_keys)]
+        if has_copier:
+            self.trainers[0] = Copier(self, 0, trainer_keys[0])
 
     def decode(self, record: bytes) -> Any:
         if record not in self._messages:
@@ -377,7 +399,7 @@ class Network:
             self._write_if_valid(log, list(self.history.records) if plot.replays else [], plot)
             self._write_if_valid(log, self._sign_lies(self.get_state(log), plot.lies), plot)
 
-        for trainer in self.trainers:
+        for trainer in reversed(self.trainers):  # a copier needs the updates of the others
             trainer.work()
         requests = [record for index in plot.trainers for record in self.trainers[index].sent]
         for validator in self.validators:

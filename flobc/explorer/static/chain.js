@@ -6,16 +6,14 @@ import { bytesToHex, concatBytes, hexToBytes } from "./vendor/noble-hashes/utils
 
 const CLOSINGS = ["genesis", "complete", "majority", "deadline", "reconfiguration", "keys"];
 
-const REASONS = [
-  "accepted", "low score", "fault", "superseded", "duplicate", "low trust", "backstop", "too few", "not unmasked",
-];
+const REASONS = ["accepted", "low score", "fault", "superseded", "low trust", "backstop", "too few", "not unmasked"];
 const FAULTS = ["none", "bad length", "bad encoding", "non finite", "out of range", "norm mismatch", "norm bound"];
 const TREATMENTS = [
   "unused", "used", "shortened", "reweighted", "per coordinate", "left out", "too long", "undisclosed",
 ];
 // The same words as in flobc/chain/summary.py, by reason, by treatment, and by level.
 const BY_REASON = [
-  null, "rejected for its score", "rejected for a fault", "replaced by a newer update", "identical to another update",
+  null, "rejected for its score", "rejected for a fault", "replaced by a newer update",
   "rejected for low trust", "left out by the backstop", "left out, because too few updates were usable",
   "left out, because the round's sum could not be unmasked",
 ];
@@ -26,7 +24,7 @@ const BY_TREATMENT = [
 const BACKSTOPS = ["did not act", "step without the server optimiser", "shorter step", "no step"];
 const WEIGHT_ONE = 2 ** 20, FACTOR_ONE = 2 ** 16;
 
-export const isScored = ({ reason }) => !["fault", "superseded", "duplicate"].includes(REASONS[reason]);
+export const isScored = ({ reason }) => !["fault", "superseded"].includes(REASONS[reason]);
 
 export function describeOutcome({ reason, fault, treatment }) {
   const isHeldBack = ["backstop", "too few", "not unmasked"].includes(REASONS[reason]);

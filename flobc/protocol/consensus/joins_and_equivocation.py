@@ -196,9 +196,7 @@ def _convict_trainer(state: ChainState, header: UpdateHeader, evidence: Evidence
 
     # Record the identity even if the log has neither of the conflicting headers, so that neither can be listed later.
     if known_header is None:
-        known_header = KnownHeader(
-            header.update_id, header.trainer, header.base_height, header.payload_root, core.position
-        )
+        known_header = KnownHeader(header.update_id, header.trainer, header.base_height, core.position)
 
     core = replace(
         core,

@@ -4,8 +4,8 @@ Theory of operation: after every record ``close_if_due`` asks the sync policy wh
 every update on which a quorum has voted is decided, in this order:
 
 - The votes say whether its payload is faulty. If the chain scores updates alone, their median also accepts or rejects
-  it. An update with the same payload as another one is marked as a duplicate. Of each trainer's accepted updates, only
-  the newest stays.
+  it. Of each trainer's accepted updates, only the newest stays. Payloads are never compared, or a trainer could
+  displace an update by copying it (ADR 110).
 - Trainers that missed the deadline become overdue (``presence.py``).
 - The weights of accepted updates are computed from the trust *before* this round (``update_weights.py``).
 - If the chain scores updates jointly, validators now assess them together (``scoring_phase.py``). This takes more
@@ -178,27 +178,6 @@ def _judge(state: ChainState, update: PendingUpdate) -> tuple[Reason, Fault, int
     return Reason.ACCEPTED, Fault.NONE, score
 
 
-def _mark_copies(core: CoreState, decisions: list[Decision]) -> list[Decision]:
-    """Accept only one update per payload, and mark all other updates with this payload as duplicates (ROUND-11).
-
-    If an earlier block accepted an update with this payload, the payload belongs to that update. Otherwise, it belongs
-    to the first acceptable update in the log. A trainer cannot claim a payload by publishing only a header. Otherwise
-    an attacker could block an honest update at no cost, by copying its header without ever sending a payload.
-    """
-    owned_payloads = {
-        known_header.payload_root for known_header in core.known.values() if known_header.accepted_height is not None
-    }
-
-    marked_decisions = list(decisions)
-    for index, decision in enumerate(decisions):
-        if decision.reason is Reason.ACCEPTED:
-            root = core.pending[decision.update].header.payload_root
-            if root in owned_payloads:
-                marked_decisions[index] = replace_fields(decision, reason=Reason.DUPLICATE)
-            owned_payloads.add(root)
-    return marked_decisions
-
-
 def _supersede(decisions: list[Decision]) -> list[Decision]:
     """Keep only the accepted update with the highest (base, k) of each trainer.
 
@@ -241,10 +220,8 @@ def _decide_updates(state: ChainState) -> Body:
         votes.append(counted_votes)
         decisions.append(_build_decision(state, update, digest))
 
-    # Copies are marked first, so that a duplicate cannot supersede its trainer's own update.
-    decisions = _supersede(_mark_copies(core, decisions))
     headers = tuple(update.header for update in decided_updates)
-    return Body(tuple(decisions), headers, tuple(votes), evidence=())
+    return Body(tuple(_supersede(decisions)), headers, tuple(votes), evidence=())
 
 
 def _build_decision(state: ChainState, update: PendingUpdate, votes_digest: bytes) -> Decision:
@@ -310,14 +287,11 @@ def _update_base_models(state: ChainState, trainers: Mapping[bytes, TrainerEntry
 
 
 def _update_known(state: ChainState, decisions: Sequence[Decision]) -> dict[bytes, KnownHeader]:
-    """Return the known update headers whose base is still in the staleness window.
-
-    Updates that this block found acceptable are marked as the owners of their payload (ROUND-11).
-    """
+    """Return the known update headers whose base is still in the staleness window. Accepted ones get the height."""
     height = state.core.height + 1
-    owners = {decision.update for decision in decisions if decision.reason in (Reason.ACCEPTED, Reason.SUPERSEDED)}
+    accepted = {decision.update for decision in decisions if decision.reason is Reason.ACCEPTED}
     return {
-        key: replace_fields(known_header, accepted_height=height) if known_header.update in owners else known_header
+        key: replace_fields(known_header, accepted_height=height) if known_header.update in accepted else known_header
         for key, known_header in state.core.known.items()
         if is_base_allowed(state.params.sync, known_header.base_height, height)
     }

@@ -51,7 +51,7 @@ def describe_updates(params: ChainParams, body: Body, *, is_scored: bool = True)
 def describe_judged(params: ChainParams, body: Body) -> dict[int, Update]:
     """Return what a rule may know of a closed round's updates, by the index of their decision.
 
-    Duplicates and superseded updates are left out if no validator has scored them.
+    Superseded updates are left out if no validator has scored them.
     """
     updates = describe_updates(params, body)
     scores_all = params.scoring.mode == "alone"

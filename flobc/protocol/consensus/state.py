@@ -105,16 +105,15 @@ class PendingUpdate:
 
 @dataclasses.dataclass(frozen=True)
 class KnownHeader:
-    """An update header seen in the log, kept for the staleness window to detect copies and equivocation.
+    """An update header seen in the log, kept for the staleness window to detect repetitions and equivocation.
 
-    ``accepted_height`` is the height of the block that found the update acceptable. From then on, this update owns its
-    payload: other updates with the same payload are duplicates.
+    ``accepted_height`` is the height of the block that accepted the update. It tells a trainer which of its updates
+    from one base was used.
     """
 
     update: Digest
     trainer: Key
     base_height: U64
-    payload_root: Digest
     position: U64
     accepted_height: U64 | None = None
     convicted: bool = False

@@ -134,9 +134,7 @@ def _add_headers(state: ChainState, headers: tuple[UpdateHeader, ...], votes: di
             raise RemoteProtocolError("ROUND-28", expected="headers that their trainers signed", actual="a forged one")
 
         pending[update_id] = PendingUpdate(header, core.position, place, votes={}, update_list=update_list)
-        known_headers[identity] = KnownHeader(
-            update_id, header.trainer, header.base_height, header.payload_root, core.position
-        )
+        known_headers[identity] = KnownHeader(update_id, header.trainer, header.base_height, core.position)
         trainers[header.trainer] = _count_update(trainers[header.trainer], header)
 
     return replace(core, pending=pending, known=known_headers, trainers=trainers)

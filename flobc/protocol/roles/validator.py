@@ -490,7 +490,7 @@ def build_vote_batch(role: ValidatorRole, state: ChainState, *, lists: bool = Tr
     votes: list[Vote] = []
     named_lists: set[bytes] = set()
     # Votes are in the order in which payloads arrived. If a trainer could influence the order through its header, it
-    # could place a copy before the original, and the copy would own the payload (ROUND-11).
+    # could get ahead of earlier updates in a round that closes with only some of them (ROUND-5).
     for vote in role.updates.list_unlogged():
         if vote.update in pending:
             named_lists.add(pending[vote.update].update_list)

@@ -12,7 +12,6 @@ import numpy as np
 from flobc.errors import UsageError
 from flobc.learning.task_api.task import Examples, Vector
 from flobc.node.joint_score_measurement import REFERENCE_EXAMPLES
-from flobc.research.attacks.omniscient import disguise
 from flobc.research.attacks.poisoning import AttackContext, OmniscientAttack
 from flobc.research.attacks.search_space import SearchRange, SearchSpace
 from flobc.text.did_you_mean import suggest
@@ -227,7 +226,7 @@ class Adaptive(OmniscientAttack):
         # Add a multiple of the cancelling vector. The accomplices' cosines sum to 0, and shift by one place per round.
         if len(context.accomplices) > 1:
             forged += math.cos(2 * math.pi * (rank + context.round) / len(context.accomplices)) * plan.cancelling
-        return np.concatenate([disguise(forged, context.rng), context.delta[num_trained:]])
+        return np.concatenate([forged, context.delta[num_trained:]])
 
     def _is_hostile(self, context: AttackContext, rank: int) -> bool:
         """Return whether the attacker attacks in this round. ``rank`` is its position among its accomplices."""

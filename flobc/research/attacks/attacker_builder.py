@@ -25,7 +25,6 @@ from flobc.protocol.messages import UpdateHeader
 from flobc.protocol.roles.duty_types import Train
 from flobc.protocol.sync_schemes import is_base_allowed
 from flobc.research.attacks.adaptive import Adaptive
-from flobc.research.attacks.omniscient import disguise
 from flobc.research.attacks.poisoning import (
     Attack,
     AttackContext,
@@ -34,7 +33,6 @@ from flobc.research.attacks.poisoning import (
     OmniscientAttack,
     with_claim,
 )
-from flobc.research.attacks.registry import ATTACKS
 
 GetKnowledge = Callable[[Train], dict[str, Any] | None]
 """Returns the context's values for an omniscient attacker, or None if no round can use its update any more."""
@@ -138,11 +136,7 @@ class _AttackingMaker(UpdateMaker):
                 raise ValueError(f"its update has the shape {np.shape(forged_update)}, not {delta.shape}")
 
         with np.errstate(over="ignore", invalid="ignore"):
-            forged_update = np.ascontiguousarray(forged_update, np.float32)
-            # Accomplices often send the same vector, but the chain accepts only one of several identical payloads. So
-            # a plug-in's update gets a little noise. Shipped attacks add it themselves, and encrypted payloads differ.
-            needs_noise = self.context.engine.coding.is_open and type(self.attack) not in ATTACKS.values()
-            return disguise(forged_update, rng) if needs_noise and forged_update is not delta else forged_update
+            return np.ascontiguousarray(forged_update, np.float32)
 
     def count_examples(self, examples: int) -> int:
         with _explaining_errors(self.attack):

@@ -14,9 +14,6 @@ from flobc.research.attacks.search_space import SearchRange, SearchSpace
 
 _MAX_PROBABILITY = 0.999
 """Probabilities are limited to this value, because the normal quantile of 1 is infinite."""
-_DISGUISE = 1e-6
-_DISGUISE_SHARE = 1e-4
-"""The noise that makes updates differ has the smaller of these deviations: absolute, and relative to the update."""
 
 
 @dataclass(frozen=True)
@@ -36,7 +33,7 @@ class LittleIsEnough(OmniscientAttack):
         """Return mu - z * sigma."""
         mean, deviation = _compute_moments(context)
         z = self.z or self._find_z(context)
-        return disguise(mean - np.float32(z) * deviation, context.rng)
+        return mean - np.float32(z) * deviation
 
     def _find_z(self, context: AttackContext) -> float:
         num_honest = len(context.vectors)
@@ -60,7 +57,7 @@ class InnerProduct(OmniscientAttack):
     def poison_update(self, context: AttackContext) -> Vector:
         """Return -epsilon * mu."""
         mean, _ = _compute_moments(context)
-        return disguise(scale(mean, -self.epsilon), context.rng)
+        return scale(mean, -self.epsilon)
 
 
 @dataclass(frozen=True)
@@ -85,12 +82,12 @@ class MinMax(OmniscientAttack):
         offsets_dot_sigma = offsets @ deviation.astype(np.float64)
         sigma_squared = float(deviation.astype(np.float64) @ deviation)
         if sigma_squared == 0:  # all honest updates are equal
-            return disguise(mean, context.rng)
+            return mean
 
         # The squared distance to an honest update is a parabola in gamma, so the paper's search has a closed form.
         # For each update, solve gamma^2 |sigma|^2 + 2 gamma (offset . sigma) = slack, and take the smallest gamma.
         gamma = ((np.sqrt(offsets_dot_sigma**2 + sigma_squared * slack) - offsets_dot_sigma) / sigma_squared).min()
-        return disguise(mean - np.float32(gamma) * deviation, context.rng)
+        return mean - np.float32(gamma) * deviation
 
 
 @dataclass(frozen=True)
@@ -117,12 +114,6 @@ class FreeRider(OmniscientAttack):
     def poison_update(self, context: AttackContext) -> Vector:
         """Return the last step + N(0, std^2)."""
         return add_noise(context.last_step, self.std, context.rng)
-
-
-def disguise(update: Vector, rng: np.random.Generator) -> Vector:
-    """Add a little noise to an update, because the chain accepts only one of several identical updates."""
-    relative_std = _DISGUISE_SHARE * float(np.abs(update).mean(dtype=np.float64))
-    return add_noise(update, relative_std if 0 < relative_std < _DISGUISE else _DISGUISE, rng)
 
 
 def _compute_moments(context: AttackContext) -> tuple[Vector, Vector]:

@@ -9,7 +9,6 @@ from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import ParameterError
 from flobc.node.round_results import build_rule_spec
 from flobc.numerics.shares import CLIPPED_MEAN, get_traits, minimum_updates
-from flobc.protocol.blocks import Reason
 from flobc.protocol.consensus.trainer_sampling import count_sample
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.sync_schemes import get_scheme
@@ -109,18 +108,7 @@ def _describe_trust(result: RunResult) -> Iterator[str]:
 
 
 def _describe_attacks(result: RunResult, scenario: Scenario) -> Iterator[str]:
-    """Yield sentences on attacks that had no effect: identical updates, and false scores on a chain without scoring."""
-    attackers = {result.prepared.trainers[index].public_key for index in result.attacks}
-    decisions = (
-        decision for block in result.blocks for decision in block.body.decisions if decision.trainer in attackers
-    )
-    num_duplicates = sum(decision.reason is Reason.DUPLICATE for decision in decisions)
-    if num_duplicates:
-        yield (
-            f"The rules did not get {show_count(num_duplicates, 'update')} of attackers with the same bytes as "
-            "another one."
-        )
-
+    """Yield sentences on attacks that had no effect: false scores on a chain without scoring."""
     if result.state.params.scoring.mode == "none":
         for text in scenario.attacks.validators:
             if isinstance(parse_validator_attack(text).attack, FalseVotes):

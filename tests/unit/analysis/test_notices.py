@@ -154,7 +154,6 @@ SHORTENED = {"share": 17_000, "clip": FACTOR_ONE // 10}
         (LIGHT, "low_trust", "got 11% of the weight"),
         ({**UNUSED, "reason": Reason.LOW_SCORE}, "low_score", "rejected them for their low scores"),
         (FAULTY, "fault", "numbers that are not finite"),
-        ({**UNUSED, "reason": Reason.DUPLICATE}, "duplicate", "identical"),
         ({"share": 0, "treatment": Treatment.LEFT_OUT}, "rule", "aggregation rule"),
         ({"share": 17_000}, "rule", "aggregation rule"),
         (SHORTENED, "shortened", "shortened to 10% of their length"),

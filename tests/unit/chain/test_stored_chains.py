@@ -72,7 +72,7 @@ def test_the_stored_chains_contain_every_kind_of_judgement() -> None:
     blocks = [block for path in CHAINS.values() for block in read_chain(path)[1]]
     decisions = [item for block in blocks for item in block.body.decisions]
     jointly = {item.reason for block in blocks if block.body.passes for item in block.body.decisions}
-    assert jointly == set(Reason) - {Reason.DUPLICATE, Reason.LOW_SCORE, Reason.NOT_UNMASKED}
+    assert jointly == set(Reason) - {Reason.LOW_SCORE, Reason.NOT_UNMASKED}
     assert {item.reason for item in decisions} >= {Reason.LOW_SCORE, Reason.NOT_UNMASKED}  # these come before any pass
     assert any(block.body.unmasking and block.body.unmasking.seeds.subtracted for block in blocks)
     assert {block.header.backstop for block in blocks} == set(Backstop)

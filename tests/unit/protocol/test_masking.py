@@ -11,11 +11,9 @@ import pytest
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 from flobc.adapters.grpc.clients import require_block_layout
-from flobc.adapters.memory_stores import MemoryModels
 from flobc.analysis.problem_notices import NoticeWatch
 from flobc.chain.update_readers import describe_readers
 from flobc.errors import UsageError
-from flobc.node.learning_engine import LearningEngine
 from flobc.preparation.resolve import resolve
 from flobc.protocol.blocks import Backstop, Closing, find_body_defect
 from flobc.protocol.configuration import Plan
@@ -369,17 +367,17 @@ def test_without_enough_shares_the_round_closes_at_a_deadline(chain):
     assert {reason for _, reason in chain.outcomes()} == {"NOT_UNMASKED"}
 
 
-def test_invalid_copy_that_enters_the_log_first_displaces_nothing(chain):
-    """MASK-15, ROUND-11."""
+def test_a_copy_that_enters_the_log_first_opens_no_sum_without_the_original(chain):
+    """MASK-11, ROUND-11: the copy spoils the sum like any other garbage."""
     original, *others = chain.train(0, 1, 2)
     copy = sign(replace(original, trainer=chain.trainers[3].public_key), chain.trainers[3])
     chain.payloads[copy.update_id] = chain.payloads[original.update_id]
-    engine = LearningEngine(None, chain.genesis, MemoryModels(), chain.payloads.get)
-    chain.faults(copy, Fault.NONE, *[engine.find_fault(copy.update_id, copy)] * 2)
-    for header in (original, *others):
-        chain.decide(header, fault=engine.find_fault(header.update_id, header))
-    finish(chain)
-    assert chain.outcomes() == [(3, "FAULT"), (0, "ACCEPTED"), (1, "ACCEPTED"), (2, "ACCEPTED")]
+    chain.decide(copy, original, *others)
+    chain.open_sum()
+    chain.expire()
+
+    assert chain.commit(chain.genesis.initial_model).header.unmasking is None
+    assert chain.outcomes() == [(index, "NOT_UNMASKED") for index in (3, 0, 1, 2)]
 
 
 @pytest.mark.parametrize(("given", "is_opened"), [({}, False), ({"min_updates": 3}, True)])

@@ -33,18 +33,6 @@ def test_a_superseded_update_counts_for_nothing():
     assert [twice.trust(i) for i in range(3)] == [once.trust(i) for i in range(3)]
 
 
-def test_a_copy_counts_for_nothing():
-    """ROUND-11, TRUST-12: a copied payload is neither credited nor held against its sender."""
-    chain = Chain(trainers=4, params=build_params(majority_ratio_ppm=1_000_000, accept_tolerance=100_000))
-    update = chain.update(0)
-    chain.votes(update, GOOD, GOOD, GOOD)
-    chain.votes(chain.update(1, payload_root=update.payload_root), -90_000, -90_000, -90_000)
-    chain.close_round(2, 3)
-    chain.commit()
-    assert chain.outcomes() == [(0, "ACCEPTED"), (1, "DUPLICATE"), (2, "ACCEPTED"), (3, "ACCEPTED")]
-    assert chain.trust(1) == 1_000_000
-
-
 @pytest.mark.parametrize("policy", ["flobc", "penalty"])
 def test_a_convicted_trainer_counts_as_one_fault_whatever_else_it_sent(policy):
     """ROUND-12, TRUST-7, TRUST-21."""

@@ -136,16 +136,16 @@ def test_the_next_round_counts_from_zero():
 
 
 def test_only_a_trainers_newest_acceptable_update_is_accepted():
-    """ROUND-11: whatever their order in the log. Superseded updates still own their payloads."""
+    """ROUND-11: whatever their order in the log."""
     chain = start(trainers=2)
     chain.faults(chain.update(0, k=2), *[Fault.BAD_LENGTH] * 3)
     updates = [chain.update(0, k=0), chain.update(0, k=1), chain.update(0, base=HEIGHT - 1, k=2)]
-    play(chain, *updates, chain.update(1, payload_root=updates[0].payload_root))
-    assert [reason for _, reason in chain.outcomes()] == ["FAULT", "SUPERSEDED", "ACCEPTED", "SUPERSEDED", "DUPLICATE"]
-    owners = {known.update for known in chain.state.core.known.values() if known.accepted_height is not None}
-    assert owners == {update.update_id for update in updates}
-    assert [item.weight > 0 for item in chain.blocks[-1].body.decisions] == [False, False, True, False, False]
-    assert (chain.entry(0).last_used_base, chain.entry(1).last_used_base) == (HEIGHT, -1)
+    play(chain, *updates, chain.update(1))
+    assert [reason for _, reason in chain.outcomes()] == ["FAULT", "SUPERSEDED", "ACCEPTED", "SUPERSEDED", "ACCEPTED"]
+    accepted = {known.update for known in chain.state.core.known.values() if known.accepted_height is not None}
+    assert accepted == {item.update for item in chain.blocks[-1].accepted}
+    assert [item.weight > 0 for item in chain.blocks[-1].body.decisions] == [False, False, True, False, True]
+    assert (chain.entry(0).last_used_base, chain.entry(1).last_used_base) == (HEIGHT, HEIGHT)
 
 
 def test_an_undecided_update_stays_until_it_is_too_old_or_its_base_is_used():

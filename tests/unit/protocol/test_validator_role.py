@@ -6,7 +6,6 @@ from itertools import count
 import pytest
 
 from flobc.errors import UsageError
-from flobc.protocol.blocks import Reason
 from flobc.protocol.consensus.ballots import MAX_LIST_LENGTH
 from flobc.protocol.messages import (
     NO_SIGNATURE,
@@ -135,18 +134,17 @@ def test_trainers_are_scored_in_turn():
     assert len(trainers) == 7
 
 
-def test_a_copy_does_not_overtake_by_a_header_that_sorts_first():
-    """ROUND-5, ROUND-11: its author searches for an id below the original's, which takes a few tries."""
+def test_an_update_does_not_overtake_by_a_header_that_sorts_first():
+    """ROUND-5: its trainer searches for an id below the earlier update's, which takes a few tries."""
     chain = Chain(params=build_params("bsp"))
     replicas = build_simulation(chain)
-    original = chain.update(1)
-    copies = (chain.update(0, payload_root=original.payload_root, num_examples=n) for n in count(1))
-    copy = next(item for item in copies if compute_update_id(item) < compute_update_id(original))
-    deliver(replicas, original, copy, chain.update(2))
+    earlier = chain.update(1)
+    candidates = (chain.update(0, num_examples=n) for n in count(1))
+    later = next(item for item in candidates if compute_update_id(item) < compute_update_id(earlier))
+    deliver(replicas, earlier, later, chain.update(2))
     assert run(replicas, lambda state: state.height == 1)
-    reasons = {item.update: item.reason for item in replicas[0].state.head.body.decisions}
-    assert reasons[compute_update_id(original)] is Reason.ACCEPTED
-    assert reasons[compute_update_id(copy)] is Reason.DUPLICATE
+    order = [item.update for item in replicas[0].state.head.body.decisions]
+    assert order.index(earlier.update_id) < order.index(later.update_id)
 
 
 def test_a_batch_holds_what_the_log_lacks_and_no_more():

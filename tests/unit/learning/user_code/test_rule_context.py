@@ -223,7 +223,7 @@ def test_a_changed_variable_does_not_make_a_chain_a_forgery():
 
 
 def test_accomplices_from_a_notebook_see_the_senders_and_all_count(monkeypatch):
-    """ROUND-11 would count their equal updates once."""
+    """ROUND-11: their updates are equal."""
     senders = []
 
     class Reverse(flobc.OmniscientAttack):
@@ -241,7 +241,6 @@ def test_accomplices_from_a_notebook_see_the_senders_and_all_count(monkeypatch):
     ("options", "sentence"),
     [
         ({"trust": lambda context: dict.fromkeys(context.trainers, 50)}, "4 trainers ended at 0.1 or 2"),
-        ({"attack": "zero@0.5", "encryption": False}, "did not get 1 update of attackers"),
         ({"attack": "ipm@0.25", "sync": lambda context: len(context.active)}, "later arrival times"),
         ({"scenario": {"attacks": {"validators": ["collusion@0.25"]}}}, "had no effect"),
     ],

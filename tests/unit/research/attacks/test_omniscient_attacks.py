@@ -68,18 +68,6 @@ def test_a_free_rider_repeats_the_last_step() -> None:
     assert noise.std() == pytest.approx(0.2, rel=0.1)
 
 
-@pytest.mark.parametrize("name", ["alie", "ipm", "min_max", "free_rider"])
-def test_attackers_do_not_give_themselves_away_by_being_alike(name: str) -> None:
-    known, attack = build_knowledge(), parse_attack(name).attack
-    assert isinstance(attack, OmniscientAttack)
-    first, second = (
-        attack.poison_update(build_context(np.zeros(SIZE, np.float32), np.random.default_rng(seed), 0, known))
-        for seed in (1, 2)
-    )
-    assert not (first == second).all()
-    assert np.allclose(first, second, atol=2e-5)
-
-
 def test_attackers_alone_in_the_simulation_forge_numbers() -> None:
     known = build_knowledge(honest=1, attackers=9)
     for name in ("alie", "ipm", "min_max", "copycat", "free_rider"):

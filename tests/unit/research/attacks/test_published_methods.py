@@ -67,10 +67,6 @@ def test_min_max_has_no_largest_gamma() -> None:
     assert forge("min_max", honest) == pytest.approx([-1], abs=1e-4)
 
 
-def test_the_disguise_does_not_drown_a_small_update() -> None:
-    assert 1e7 * forge("ipm:epsilon=2", 1e-7 * UPDATES[:7]) == pytest.approx(BYZFL["ipm:epsilon=2"], abs=1e-3)
-
-
 def test_the_noise_ramp_grows_with_the_trainers_number() -> None:
     noise = parse_attack("noise_ramp").attack.poison_update(
         build_context(np.zeros(9999, np.float32), np.random.default_rng(0), 3)
