@@ -33,7 +33,7 @@ reconfiguration:
       - {at: 1s, what: join, trainers: [4]}
       - {at: 2s, what: remove, trainers: [0], validators: [0]}
 late_updates:
-  run: {trainers: 6, validators: 1, rounds: 8, sync: bap, scoring: alone, trust: penalty, aggregator: trimmed_mean, server_optimizer: adam, codec: int16}
+  run: {trainers: 9, validators: 1, rounds: 8, sync: bap, scoring: alone, trust: penalty, aggregator: trimmed_mean, server_optimizer: adam, codec: int16}
   speeds: {stragglers: [{share: 33%, factor: 2.5}]}
   attacks: {trainers: ["sign_flip:factor=3@17%"]}
 deadlines:
