@@ -21,7 +21,7 @@ from flobc.adapters.grpc.streaming import PIECE_BYTES
 from flobc.adapters.prometheus import Metrics
 from flobc.chain.block_checks import read_certified_state
 from flobc.chain.readers.remote_ledgers import LedgerReader
-from flobc.errors import DataError, VerificationError
+from flobc.errors import DataError, TransientError, VerificationError
 from flobc.node.light_follower import LightFollower
 from flobc.ops.doctor import check_health_issues
 from flobc.ports.telemetry import Meter, PeerFault, PeerReports
@@ -159,6 +159,27 @@ def test_no_state_is_requested_for_a_head_without_a_certificate(
     wait_until(lambda: "CHAIN-6" in caplog.text)
     assert not states.called.is_set()
     assert not follower.caught_up
+
+
+@pytest.mark.parametrize("fault", ["stale", "loses its store", "has no store"])
+def test_a_trainer_leaves_a_faulty_replica_behind_one_address(ledgers: Ledgers, fault: str) -> None:
+    """Like a Service of Kubernetes, the proxy chooses a replica only when a connection begins."""
+    store = Flaky(Blocks(1))
+    outage = TransientError("no answer from Redis", delay_s=1)
+    store.error = outage if fault == "has no store" else None
+    faulty = ledgers.serve(store)
+    balancer = ledgers.cut_off(faulty, after_bytes=0)
+    balancer.release()
+
+    timeouts = replace(PATIENT, retry_s=0.2, stream_s=0.3 if fault == "stale" else NEVER_S)
+    follower = ledgers.follow(balancer.address, timeouts=timeouts)
+    wait_until(lambda: balancer.received > 0 if store.error else follower.state.height == 1)
+    balancer.target = ledgers.serve()
+    if fault == "loses its store":
+        store.error = outage
+        ledgers.servers[faulty].notify(2)
+
+    wait_until(lambda: follower.state.height == len(BLOCKS))
 
 
 def test_each_block_comes_from_whichever_ledger_has_it_first(ledgers: Ledgers) -> None:

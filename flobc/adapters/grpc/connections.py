@@ -279,6 +279,30 @@ Addresses = Sequence[str] | Callable[[], Sequence[str]]
 """Servers as HOST:PORT, or a function that returns the current ones. It is called before each request."""
 
 
+class _ReconnectingStub:
+    """A service's stub for one address, whose channel can be replaced. ``Connections`` locks the methods."""
+
+    def __init__(self, open_channel: Callable[[], grpc.Channel], build_stub: Callable[[grpc.Channel], Any]) -> None:
+        self._open_channel = open_channel
+        self._build_stub = build_stub
+        self._channels: list[grpc.Channel] = []
+        self.connect()
+
+    def __getattr__(self, method: str) -> Any:
+        return getattr(self._stub, method)
+
+    def connect(self) -> None:
+        """Open a channel for new calls. The last one stays open for its running calls until the next replacement."""
+        for channel in self._channels[:-1]:
+            channel.close()
+        self._channels = [*self._channels[-1:], self._open_channel()]
+        self._stub = self._build_stub(self._channels[-1])
+
+    def close(self) -> None:
+        for channel in self._channels:
+            channel.close()
+
+
 class ServerCalls:
     """The stub of the server at ``address`` for one attempt. Another thread can cancel the attempt's streams."""
 
@@ -290,9 +314,10 @@ class ServerCalls:
 
     def __getattr__(self, method: str) -> Callable[..., Any]:
         """Return a method of the service, which takes a request and the keyword ``timeout``."""
-        return partial(self._call, getattr(self._stub, method))
+        return partial(self._call, method)
 
-    def _call(self, method: Any, request: Any, *, timeout: float) -> Any:
+    def _call(self, name: str, request: Any, *, timeout: float) -> Any:
+        method = getattr(self._stub, name)  # for each call, because the stub may have reconnected
         result = method(request, timeout=timeout)
         if isinstance(method, grpc.UnaryStreamMultiCallable):
             self._streams = [*(stream for stream in self._streams if not stream.done()), result]
@@ -348,8 +373,9 @@ class Connections:
 
         self._opening = threading.Lock()
         self._closed = threading.Event()
-        self._channels: list[Any] = []
-        self._previous_channels: list[Any] = []
+        self._stubs: list[tuple[str, _ReconnectingStub]] = []
+        self._previous_stubs: list[tuple[str, _ReconnectingStub]] = []
+        self._reconnected_s: dict[str, float] = {}
         self._open_channels()
         self._first_index = 0
 
@@ -372,8 +398,8 @@ class Connections:
         """End all running calls and close the connections."""
         with self._opening:
             self._closed.set()
-            for channel in self._channels + self._previous_channels:
-                channel.close()
+            for _, stub in self._stubs + self._previous_stubs:
+                stub.close()
 
     def _open_channels(self) -> None:
         """Open a new channel to each address.
@@ -385,12 +411,14 @@ class Connections:
             if self.closed:
                 return
 
-            for channel in self._previous_channels:
-                channel.close()
-            self._previous_channels = self._channels
+            for _, stub in self._previous_stubs:
+                stub.close()
+            self._previous_stubs = self._stubs
 
-            self._channels = [_open_channel(address, self._files) for address in self._addresses]
-            self._stubs = list(zip(self._addresses, map(self._build_stub, self._channels), strict=True))
+            self._stubs = [
+                (address, _ReconnectingStub(partial(_open_channel, address, self._files), self._build_stub))
+                for address in self._addresses
+            ]
 
     def list_servers(self) -> list[tuple[str, Any]]:
         """Return each address with its stub, starting with the server that answered last.
@@ -410,6 +438,20 @@ class Connections:
     def get_stub(self, address: str) -> Any:
         """Return the current stub of one of the ``addresses``."""
         return dict(self.list_servers())[address]
+
+    def reconnect(self, address: str) -> None:
+        """Make the next calls to an address on a new connection, because its server has failed or is silent (CHAIN-58).
+
+        A load balancer chooses a replica only when a connection begins. Failures come in bursts, so this has an effect
+        only once in ``Timeouts.retry_s``.
+        """
+        with self._opening:
+            now_s = time.monotonic()
+            stub = dict(self._stubs).get(address)
+            is_recent = now_s < self._reconnected_s.get(address, -math.inf) + self.timeouts.retry_s
+            if stub is not None and not is_recent and not self.closed:
+                self._reconnected_s[address] = now_s
+                stub.connect()
 
     def prefer(self, address: str) -> None:
         """Ask this server first from now on."""

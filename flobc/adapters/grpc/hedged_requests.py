@@ -189,6 +189,8 @@ class _Attempts(Generic[T]):
             raise error
         elif not calls.has_caused(error):
             self._failures.record(calls.address, error)
+            if self._failures.explain(calls.address)[0] == "unreachable":
+                self._servers.reconnect(calls.address)
         return calls
 
     def cancel_all(self) -> None:

@@ -145,6 +145,10 @@ class MergedStreams:
             except Exception as error:  # the reader raises it, because it would otherwise wait for ever
                 self._bug = error
                 return
+
+            # The chain may be idle, but the address may also have another replica that is not stale.
+            if self._heights[address] < height and not self._ended.is_set():
+                self._servers.reconnect(address)
             pause_s = min(max(2 * pause_s, _FIRST_PAUSE_S), _LONGEST_PAUSE_S) if has_failed else 0
 
     def _read(self, calls: ServerCalls, height: int) -> bool:
