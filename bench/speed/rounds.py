@@ -42,7 +42,7 @@ STAGES: TimedFunctions = (
     ("decode updates", EncodedSource, "read"),
     ("average", learning_engine.LearningEngine, "aggregate"),
     ("average", weighted_mean, "_add_weighted_mean"),
-    ("hash the model", model_digest, "leaf_hash"),
+    ("hash the model", model_digest, "chunk_digest"),
     ("trainers' duties", trainer.TrainerNode, "step"),
     ("deliver updates to validators", validator.ValidatorNode, "on_payloads"),
     ("the rest of the event loop", schedulers.VirtualScheduler, "run_until"),

@@ -60,7 +60,8 @@ logger = logging.getLogger(__name__)
 
 HOW_TO_CHECK = (
     "1. The vector file holds the model as little-endian float32 numbers; 'tensors' lists the coordinates of each "
-    "tensor. Split the file into pieces of 4 * chunk_size bytes. Their RFC 6962 Merkle root (SHA-256) is model_digest.",
+    "tensor. Split the file into pieces of 4 * chunk_size bytes. The RFC 6962 Merkle root (SHA-256) whose leaves are "
+    "the BLAKE3 digests of the pieces is model_digest.",
     "2. 'header' is the canonical encoding of the block's header, which contains model_digest. header_digest is the "
     "SHA-256 of the byte 14, the text 'flobc/1/Header' and the bytes of 'header'.",
     "3. 'certificate' lists seals. Each is an Ed25519 signature over the byte 12, the text 'flobc/1/Seal', chain (32 "

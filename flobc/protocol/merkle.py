@@ -3,7 +3,7 @@
 The tree is built level by level: neighbours are paired, and a last node without a neighbour moves up unchanged. The
 result equals the RFC's recursive definition, which splits at the largest power of two below the number of leaves.
 
-The leaves of a payload's tree are not its chunks, but their BLAKE3 digests, which take half of the time (ADR 29).
+The leaves of a payload's or a model's tree are not its chunks, but their BLAKE3 digests, which are faster (ADR 29).
 
 RFC 6962 defines the tree in section 2.1, and RFC 9162 the verification of a proof in section 2.1.3.2.
 """
@@ -35,8 +35,8 @@ def merkle_root(leaves: Sequence[bytes] | Sequence[memoryview]) -> bytes:
     return root_of_hashes([leaf_hash(leaf) for leaf in leaves])
 
 
-def chunk_digest(chunk: bytes) -> bytes:
-    """Return the leaf that stands for a chunk in the tree of its payload (WIRE-16)."""
+def chunk_digest(chunk: bytes | memoryview) -> bytes:
+    """Return the leaf that stands for a chunk in the tree of its payload or model (WIRE-16)."""
     return blake3(chunk).digest()
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from blake3 import blake3
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from nacl.bindings import crypto_sign_open
@@ -307,7 +308,8 @@ def test_model_can_be_checked_by_hand(small_chain: Path, tmp_path: Path) -> None
 
     vector = (tmp_path / "model.vector").read_bytes()
     width = 4 * manifest["chunk_size"]
-    assert merkle_root([vector[i : i + width] for i in range(0, len(vector), width)]).hex() == manifest["model_digest"]
+    leaves = [blake3(vector[i : i + width]).digest() for i in range(0, len(vector), width)]
+    assert merkle_root(leaves).hex() == manifest["model_digest"]
 
     header = bytes.fromhex(manifest["header"])
     assert bytes.fromhex(manifest["model_digest"]) in header

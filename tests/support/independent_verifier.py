@@ -127,7 +127,7 @@ def compute_root(leaves):
 
 def compute_model_digest(genesis, data):
     width = 4 * genesis["model"]["chunk_size"]
-    return compute_root([data[start : start + width] for start in range(0, len(data), width)])
+    return compute_root([blake3(data[start : start + width]).digest() for start in range(0, len(data), width)])
 
 
 def split_frames(data, extra=0):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flobc.numerics.thread_pool import for_each
-from flobc.protocol.merkle import leaf_hash, root_of_hashes
+from flobc.protocol.merkle import chunk_digest, merkle_root
 
 if TYPE_CHECKING:
     import numpy as np
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def compute_model_digest(model: NDArray[np.float32], chunk_size: int) -> bytes:
-    """Return the model's Merkle root over its chunks as little-endian float32 bytes (AGG).
+    """Return the model's Merkle root over the BLAKE3 digests of its chunks as little-endian float32 (AGG-3).
 
     Args:
         model: A float32 vector of shape (D,).
@@ -25,4 +25,4 @@ def compute_model_digest(model: NDArray[np.float32], chunk_size: int) -> bytes:
 def compute_encoded_digest(data: memoryview, chunk_size: int) -> bytes:
     """Return the digest of a model from its little-endian float32 bytes."""
     width = 4 * chunk_size
-    return root_of_hashes(for_each(range(0, len(data), width), lambda start: leaf_hash(data[start : start + width])))
+    return merkle_root(for_each(range(0, len(data), width), lambda start: chunk_digest(data[start : start + width])))

@@ -1,5 +1,6 @@
 import numpy as np
 import pytest
+from blake3 import blake3
 
 from flobc.errors import LocalProtocolError
 from flobc.learning.task_api.model_digest import compute_model_digest
@@ -86,8 +87,8 @@ def test_invalid_arrays(model):
 
 
 def test_a_models_digest_is_that_of_its_float32_bytes():
-    """AGG-3: which a verifier can compute with a Merkle tree alone."""
+    """AGG-3: which a verifier can compute with BLAKE3 and a Merkle tree."""
     model = np.linspace(-1, 1, 10, dtype=np.float32)
-    chunks = [model[start : start + 4].astype("<f4").tobytes() for start in (0, 4, 8)]
-    assert compute_model_digest(model, 4) == merkle_root(chunks)
-    assert compute_model_digest(model + np.float32(1e-6), 4) != merkle_root(chunks)
+    leaves = [blake3(model[start : start + 4].astype("<f4").tobytes()).digest() for start in (0, 4, 8)]
+    assert compute_model_digest(model, 4) == merkle_root(leaves)
+    assert compute_model_digest(model + np.float32(1e-6), 4) != merkle_root(leaves)
