@@ -16,8 +16,9 @@ from flobc.adapters.grpc import Timeouts
 from flobc.adapters.grpc.fair_shares import STORE_THREADS, Client, FairLimit, FairQueue, ShareExceeded
 from flobc.adapters.grpc.generated import ledger_pb2
 from flobc.adapters.grpc.ledger_client import LedgerClient
-from flobc.adapters.grpc.ledger_server import LedgerServer
+from flobc.adapters.grpc.ledger_server import MAX_OLDER_MODELS, LedgerServer
 from flobc.adapters.grpc.stubs import LedgerStub
+from flobc.ports.ledger_client import TrainerNotice
 from flobc.ports.telemetry import Meter, PeerReports
 from flobc.runtime.connection_monitor import ConnectionMonitor
 from tests.support.dialogue import digest
@@ -31,11 +32,15 @@ CALLS = 8
 
 
 class OpenCalls(Meter):
-    count = 0.0
+    def __init__(self) -> None:
+        self.count = 0.0
+        self.codes: list[str] = []
 
     def add(self, name: str, amount: float = 1, **labels: str) -> None:
         if name == "flobc_grpc_requests_open":
             self.count += amount
+        elif name == "flobc_grpc_requests_total":
+            self.codes.append(labels["code"])
 
 
 @pytest.fixture
@@ -44,9 +49,11 @@ def stack() -> Iterator[ExitStack]:
         yield stack
 
 
-def serve(stack: ExitStack, states: Any = CHAIN.states, **more: Any) -> tuple[grpc.Channel, LedgerClient]:
+def serve(
+    stack: ExitStack, states: Any = CHAIN.states, models: Any = CHAIN.models, **more: Any
+) -> tuple[grpc.Channel, LedgerClient]:
     """Start a ledger, and return a stranger's channel and a member's client."""
-    server = LedgerServer(CHAIN.genesis, CHAIN.blocks, states, CHAIN.models, **more)
+    server = LedgerServer(CHAIN.genesis, CHAIN.blocks, states, models, **more)
     stack.callback(server.stop, 0)
     address = server.start("127.0.0.1:0")
     # Without probing, the stranger's window stays small, so what it does not read stays at the server.
@@ -104,6 +111,64 @@ def test_a_stranger_that_reads_nothing_holds_bounded_memory(stack: ExitStack, mo
 
     assert member.get_block(1) == BLOCK
     wait_until(lambda: meter.count == 1)
+
+
+def test_an_unread_answer_counts_until_its_client_leaves(stack: ExitStack, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Even a single answer counts while it is sent, and after its call has ended, the host gets no further one."""
+    monkeypatch.setattr("flobc.adapters.grpc.servers.MAX_UNREAD_CALLS", 1)
+    monkeypatch.setattr("flobc.adapters.grpc.streaming.SLOW_READER_S", 0.05)
+    notices = [TrainerNotice(bytes(32), "", "", "long" * 500_000)]
+    channel, _ = serve(stack, get_notices=lambda _: notices)
+
+    def is_refused() -> bool:
+        call = LedgerStub(channel).GetHead.future(ledger_pb2.GetHeadRequest())
+        return call.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
+
+    request = ledger_pb2.ListNoticesRequest(trainers=[bytes(32)]).SerializeToString()
+    unread_call = channel.unary_stream("/flobc.v1.Ledger/ListNotices")(request)
+    wait_until(is_refused)
+
+    unread_call.cancel()
+    wait_until(lambda: not is_refused())
+
+
+def test_a_cancelled_download_is_no_error_of_the_server(stack: ExitStack, caplog: pytest.LogCaptureFixture) -> None:
+    """Hedged requests cancel downloads, which must neither raise the alert GrpcErrors nor fill the log."""
+    meter = OpenCalls()
+    channel, _ = serve(stack, {digest("large"): bytes(32 << 20)}, meter=meter)
+    for _ in range(10):
+        call = LedgerStub(channel).GetState(ledger_pb2.GetStateRequest(digest=digest("large")))
+        next(call)
+        next(call)
+        call.cancel()
+
+    wait_until(lambda: len(meter.codes) == 10)
+    assert set(meter.codes) == {"CANCELLED"}
+    assert "Traceback" not in caplog.text
+
+
+def test_cancelled_requests_for_older_models_leave_threads_for_others(stack: ExitStack) -> None:
+    """A computation continues after its client has left, so it must keep its place."""
+    may_end = threading.Event()
+    asked = []
+
+    def compute(name: bytes) -> None:
+        asked.append(name)
+        may_end.wait(NEVER_S)
+
+    meter = OpenCalls()
+    channel, member = serve(stack, models=SimpleNamespace(get=compute), meter=meter)
+    stack.callback(may_end.set)
+
+    for batch in range(2):
+        requests = [ledger_pb2.GetModelRequest(digest=digest(f"{batch} {place}")) for place in range(MAX_OLDER_MODELS)]
+        calls = list(map(LedgerStub(channel).GetModel, requests))
+        wait_until(lambda: meter.count == len(asked) == MAX_OLDER_MODELS)
+        assert member.get_head() == drop_body(BLOCK)
+        for call in calls:
+            call.cancel()
+        wait_until(lambda: meter.count == 0)
+    assert len(asked) == MAX_OLDER_MODELS
 
 
 def test_a_member_does_not_wait_behind_the_queued_work_of_a_stranger(stack: ExitStack) -> None:
@@ -186,13 +251,15 @@ def test_waiting_clients_take_turns_and_a_cancelled_call_leaves_the_queue(many: 
         served = []
 
         async def work(client: Client) -> None:
-            async with queue.hold(client):
-                served.append(client)
+            await queue.acquire(client)
+            served.append(client)
+            queue.release()
 
-        async with queue.hold(MEMBER):
-            cancelled, *tasks = (asyncio.create_task(work(client)) for client in (*STRANGERS[many], MEMBER))
-            await asyncio.sleep(0)
-            cancelled.cancel()
+        await queue.acquire(MEMBER)
+        cancelled, *tasks = (asyncio.create_task(work(client)) for client in (*STRANGERS[many], MEMBER))
+        await asyncio.sleep(0)
+        cancelled.cancel()
+        queue.release()
         await asyncio.gather(*tasks)
         return served
 

@@ -203,6 +203,14 @@ def test_an_idle_chain_costs_one_call_at_each_ledger_and_leaves_none(ledgers: Le
     assert ledgers.reports.left == []
 
 
+def test_a_stale_ledger_cannot_hide_that_the_other_one_is_unreachable(ledgers: Ledgers) -> None:
+    stopped = ledgers.serve()
+    ledgers.servers[stopped].stop(0)
+    client = ledgers.connect(ledgers.serve(Blocks(1)), stopped, timeouts=replace(TIMEOUTS, retry_s=0.05))
+    start(next, client.follow(2), None)
+    wait_until(lambda: ledgers.reports.left == [(stopped, "unreachable")])
+
+
 def test_a_silent_ledger_cannot_hide_that_the_next_block_was_deleted(ledgers: Ledgers) -> None:
     """The error makes a trainer jump to the newest block."""
     pruned = ledgers.serve(SimpleNamespace(height=5, get={5: BLOCKS[4]}.get))
@@ -328,6 +336,24 @@ def test_after_a_trial_only_one_server_continues_a_long_download(
     assert not started[addresses[1 - loser]].is_cancelled
     may_end.set()
     finish(answer.result)
+
+
+def test_a_liar_that_stretches_a_trial_gains_no_long_wait(ledgers: Ledgers) -> None:
+    """The liar answers late while the honest server is frozen."""
+    servers = ledgers.connect("liar:1", "frozen:1", timeouts=replace(TIMEOUTS, call_s=0.01))._servers
+    is_second_asked = threading.Event()
+    may_end = threading.Event()
+    ledgers.stack.callback(may_end.set)
+
+    def attempt(calls: Any) -> None:
+        if calls.address == "frozen:1":
+            is_second_asked.set()
+            may_end.wait()
+        is_second_asked.wait()
+        time.sleep(0.01)
+
+    finish(hedged_requests.ask, servers, "state", "", attempt)
+    assert servers.patience_s == {"state": 0.01}
 
 
 def test_a_ledger_that_was_left_is_named_in_log_metric_and_doctor(

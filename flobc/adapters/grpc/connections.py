@@ -143,7 +143,7 @@ class Timeouts:
     """How long a client waits, in seconds.
 
     Attributes:
-        call_s: For one answer.
+        call_s: For one answer. No server is the only one that is asked for longer.
         stream_s: For one stream of pieces or blocks. A longer transfer continues in another call.
         retry_s: For unreachable servers, before the caller gets an error.
         hedge_s: For one server, before another is asked too. This is longer than a round trip around the world.

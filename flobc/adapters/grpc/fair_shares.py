@@ -5,6 +5,9 @@ certificate or one proxy. So a client may use all that is free, and loses it fir
 form a tree of three levels: certificate, host and connection. At each level, siblings count as equals. So more
 connections gain a host nothing against other hosts, and more hosts gain a certificate nothing against other ones.
 
+gRPC cannot take back a message that a client does not read, so a call that the server has ended can still hold one.
+Only there does a client have a fixed limit (``UnreadCalls``).
+
 All objects here belong to one server's event loop.
 """
 
@@ -13,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import Counter, defaultdict
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeVar
@@ -25,7 +28,9 @@ V = TypeVar("V")
 MAX_CALLS = 4_096
 """Limit for simultaneous calls, including streams to followers."""
 MAX_HELD_BYTES = 1 << 30
-"""Limit for the answers that are in memory for single calls. This is four of the largest blocks or states."""
+"""Limit for the answers and messages that single calls hold. This is four of the largest blocks or states."""
+MAX_UNREAD_CALLS = 128
+"""Limit for the ended calls that one certificate at one host leaves unread. This is the most that a connection has."""
 STORE_THREADS = 8
 """Number of threads that read from stores. If a store does not respond, it blocks only these threads."""
 
@@ -125,6 +130,38 @@ class FairLimit:
                 self._subgroups.pop(group, None)
 
 
+class UnreadCalls:
+    """Counts the ended calls whose last message waits for its client, by certificate and host.
+
+    Args:
+        capacity: With this many, a client gets no new call, because each one could leave another message behind.
+        on_limited: Called with each client whose call is refused.
+    """
+
+    def __init__(self, capacity: int, on_limited: Callable[[Client], None]) -> None:
+        self._capacity = capacity
+        self._on_limited = on_limited
+        self._counts: Counter[tuple[str, str]] = Counter()
+
+    def require_room(self, client: Client) -> None:
+        """Raise ShareExceeded if a client has too many."""
+        if self._counts[client.certificate, client.host] >= self._capacity:
+            self._on_limited(client)
+            raise ShareExceeded
+
+    @contextlib.contextmanager
+    def count(self, client: Client) -> Iterator[None]:
+        """Context manager: count a call while the server waits to send its status."""
+        key = (client.certificate, client.host)
+        self._counts[key] += 1
+        try:
+            yield
+        finally:
+            self._counts[key] -= 1
+            if not self._counts[key]:
+                del self._counts[key]
+
+
 class FairQueue:
     """A semaphore with ``capacity`` places, whose waiting clients take turns."""
 
@@ -133,7 +170,7 @@ class FairQueue:
         self._waiting: dict[Any, Any] = {}  # a level for each part of a client, and then its futures as keys
 
     async def acquire(self, client: Client) -> None:
-        """Wait for a place. The caller must ``release`` it."""
+        """Wait for a place. The caller must ``release`` it, or ``start`` work in it."""
         if self._num_free:
             self._num_free -= 1
             return
@@ -160,14 +197,17 @@ class FairQueue:
                 return
         self._num_free += 1
 
-    @contextlib.asynccontextmanager
-    async def hold(self, client: Client) -> AsyncIterator[None]:
-        """Context manager: wait for a place, and keep it."""
-        await self.acquire(client)
-        try:
-            yield
-        finally:
+    def start(self, work: Coroutine[Any, Any, V]) -> asyncio.Future[V]:
+        """Start work in an acquired place, and release the place when it ends, even if its client has left by then."""
+
+        def finish(done: asyncio.Future[V]) -> None:
             self.release()
+            if not done.cancelled():
+                done.exception()  # otherwise asyncio logs the error if all clients have left
+
+        future = asyncio.create_task(work)
+        future.add_done_callback(finish)
+        return future
 
 
 def _pop_next(level: dict[Any, Any]) -> Any:
@@ -193,10 +233,11 @@ def _remove_path(level: dict[Any, Any], path: tuple[Any, ...]) -> None:
 
 @dataclass(frozen=True)
 class Shares:
-    """What one server shares: its ``calls``, its ``memory`` in bytes, and the ``threads`` that read its stores."""
+    """What one server shares: ``calls``, ``memory`` in bytes, ``unread`` calls, and ``threads`` that read stores."""
 
     calls: FairLimit
     memory: FairLimit
+    unread: UnreadCalls
     threads: FairQueue = field(default_factory=lambda: FairQueue(STORE_THREADS))
 
 
@@ -245,14 +286,7 @@ async def start_in_turn(
         shares.threads.release()
         return future
 
-    def finish(done: asyncio.Future[V]) -> None:
-        shares.threads.release()
-        if not done.cancelled():
-            done.exception()  # otherwise asyncio logs the error if all clients have left
-
-    future = asyncio.create_task(asyncio.to_thread(work))
-    future.add_done_callback(finish)
-    return future
+    return shares.threads.start(asyncio.to_thread(work))
 
 
 async def run_in_turn(work: Callable[[], V]) -> V:

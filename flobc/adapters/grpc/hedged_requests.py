@@ -118,12 +118,12 @@ def ask_all(servers: Connections, what: str, attempt: Attempt[T]) -> dict[str, T
 def _collect_answers(servers: Connections, attempt: Attempt[T], failures: Failures) -> dict[str, T]:
     """Ask each server once, and return the answers that arrive in time."""
 
-    def answer_and_forgive(calls: ServerCalls) -> T:
+    def answer_in_time(calls: ServerCalls) -> T:
         answer = attempt(calls)
         servers.late.discard(calls.address)
         return answer
 
-    attempts = _Attempts(servers, answer_and_forgive, failures)
+    attempts = _Attempts(servers, answer_in_time, failures)
     listed = servers.list_servers()
     for address, stub in listed:
         attempts.start(address, stub)
@@ -289,7 +289,8 @@ class _HedgedRequest(Generic[T]):
 
     def _end_trial(self) -> None:
         now_s = time.monotonic()
-        self._patience_s = _PATIENCE_FACTOR * (now_s - self._changed_s)
+        # Without the limit, a liar could stretch a trial while the others are down, and then delay each answer as long.
+        self._patience_s = min(_PATIENCE_FACTOR * (now_s - self._changed_s), self._servers.timeouts.call_s)
         self._changed_s = now_s
 
     def _prefer(self, winner: str) -> None:

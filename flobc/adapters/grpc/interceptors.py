@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections import namedtuple
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -12,6 +13,7 @@ import grpc
 from google.protobuf.message import DecodeError
 
 from flobc.adapters.grpc.fair_shares import Client, ShareExceeded, Shares, serving
+from flobc.adapters.grpc.streaming import MAX_MESSAGE_BYTES, ReaderStalled, hold_answer, send
 from flobc.errors import MAX_QUOTED
 from flobc.ports.telemetry import NO_SPAN, Meter, Tracer, get_current_trace, read_traceparent, spanning
 
@@ -22,8 +24,9 @@ Answer = Callable[[Any, Any], Awaitable[Any]]
 class AdmissionInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  # the library has no types
     """Charges every call to its client, also health checks and reflection (CHAIN-59).
 
-    gRPC starts the handler of a single request only when that request has arrived, and a client need never send it. So
-    each handler is offered as one that reads a stream of requests, which starts at once. Clients see no difference.
+    gRPC starts the handler of a single request only when that request has arrived, and sends a single answer after the
+    handler has ended. A client need neither send the one nor read the other. So each handler is offered as one that
+    reads and writes streams, and so lasts as long as its call. Clients see no difference.
     """
 
     def __init__(self, shares: Shares) -> None:
@@ -32,30 +35,40 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  #
     async def intercept_service(
         self, continuation: Callable[[Any], Awaitable[Any]], handler_call_details: grpc.HandlerCallDetails
     ) -> Any:
-        """Return the method's handler, wrapped so that its calls count from their first byte."""
+        """Return the method's handler, wrapped so that its calls count from their first byte to their last."""
         handler = await continuation(handler_call_details)
         if handler is None:
             return None
 
-        async def admitted(requests: AsyncIterator[bytes], context: grpc.aio.ServicerContext) -> Any:
-            client = _identify(context)
+        async def admitted(requests: AsyncIterator[bytes], context: grpc.aio.ServicerContext) -> None:
             try:
-                with serving(self._shares, client):
-                    async with self._shares.calls.hold(client, 1):
-                        return await _answer(handler, requests, context)
-            except ShareExceeded as error:
-                status = (grpc.StatusCode.RESOURCE_EXHAUSTED, str(error))
-            except DecodeError:
-                status = (grpc.StatusCode.INVALID_ARGUMENT, "The request is no valid message of this call.")
-            # Sending the status may block. So it comes after the error is gone, whose frames hold the answer.
-            return await context.abort(*status)
+                await self._serve(handler, requests, context)
+            except grpc.aio.InternalError:
+                # A write fails if its client has just left, as in each hedged request. gRPC would log a traceback.
+                raise asyncio.CancelledError from None
 
-        build = (
-            grpc.stream_stream_rpc_method_handler
-            if handler.response_streaming
-            else grpc.stream_unary_rpc_method_handler
-        )
-        return build(admitted, response_serializer=handler.response_serializer)
+        return grpc.stream_stream_rpc_method_handler(admitted, response_serializer=handler.response_serializer)
+
+    async def _serve(self, handler: Any, requests: AsyncIterator[bytes], context: grpc.aio.ServicerContext) -> None:
+        """Answer a call within its client's share, or end it with the reason."""
+        # Otherwise the metadata goes with the first message, and gRPC can send no status if that one is given up.
+        await context.send_initial_metadata(())
+
+        client = _identify(context)
+        try:
+            self._shares.unread.require_room(client)
+            with serving(self._shares, client):
+                async with self._shares.calls.hold(client, 1):
+                    await _answer(handler, requests, context)
+                    return
+        except (ShareExceeded, ReaderStalled) as error:
+            status = (grpc.StatusCode.RESOURCE_EXHAUSTED, str(error))
+        except DecodeError:
+            status = (grpc.StatusCode.INVALID_ARGUMENT, "The request is no valid message of this call.")
+
+        # The status can wait behind an unread message. The error is gone by now, because its frames hold the answer.
+        with self._shares.unread.count(client):
+            await context.abort(*status)
 
 
 def _identify(context: grpc.aio.ServicerContext) -> Client:
@@ -65,19 +78,26 @@ def _identify(context: grpc.aio.ServicerContext) -> Client:
     return Client("".join(filter(str.isprintable, names[:MAX_QUOTED])), host, port)
 
 
-async def _answer(handler: Any, requests: AsyncIterator[bytes], context: grpc.aio.ServicerContext) -> Any:
-    """Read and decode a call's request, and run its handler."""
+async def _answer(handler: Any, requests: AsyncIterator[bytes], context: grpc.aio.ServicerContext) -> None:
+    """Read and decode a call's request, run its handler, and send the answers that it does not send itself."""
     if handler.request_streaming:  # only reflection, whose handler yields its answers
         decoded = (handler.request_deserializer(data) async for data in requests)
         async for response in handler.stream_stream(decoded, context):
-            await context.write(response)
-        return None
+            await send(context, response)
+        return
 
     data = await anext(aiter(requests), None)
     if data is None:
         await context.abort(grpc.StatusCode.INVALID_ARGUMENT, "The call has no request; send exactly one.")
-    answer = handler.unary_stream if handler.response_streaming else handler.unary_unary
-    return await answer(handler.request_deserializer(data), context)
+
+    request = handler.request_deserializer(data)
+    if handler.response_streaming:
+        await handler.unary_stream(request, context)
+        return
+
+    response = await handler.unary_unary(request, context)
+    async with hold_answer(response.ByteSize(), message_bytes=MAX_MESSAGE_BYTES):
+        await send(context, response)
 
 
 class TelemetryInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  # the library has no types
@@ -121,8 +141,10 @@ class TelemetryInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  #
             except grpc.aio.AbortError:
                 code = _read_code(context)
                 raise
-            except ShareExceeded:
+            except (ShareExceeded, ReaderStalled):
                 code = "RESOURCE_EXHAUSTED"
+                raise
+            except grpc.aio.InternalError:  # a write to a client that has just left
                 raise
             except Exception:
                 code = "UNKNOWN"
@@ -141,7 +163,7 @@ def _read_code(context: grpc.aio.ServicerContext) -> str:
     return next((code.name for code in grpc.StatusCode if status in (code, code.value[0])), "UNKNOWN")
 
 
-KEY = "traceparent"
+TRACE_KEY = "traceparent"
 
 
 class _Details(
@@ -165,13 +187,13 @@ def _add_trace(details: Any) -> Any:
     trace = get_current_trace()
     if not trace:
         return details
-    metadata = (*(details.metadata or ()), (KEY, trace))
+    metadata = (*(details.metadata or ()), (TRACE_KEY, trace))
     return _Details(
         details.method, details.timeout, metadata, details.credentials, details.wait_for_ready, details.compression
     )
 
 
 def _read_trace(metadata: Any) -> str:
-    values = (value for key, value in metadata or () if key == KEY)
+    values = (value for key, value in metadata or () if key == TRACE_KEY)
     value = next(values, "")
     return read_traceparent(value.encode(errors="replace") if isinstance(value, str) else value)

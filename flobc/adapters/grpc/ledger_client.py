@@ -263,6 +263,7 @@ class LedgerClient:
             block = _decode_certified(answer.block)
             child = _decode_certified(answer.child)
             if self._light_clients:
+                self._check(calls, block)  # an export of the model needs this certificate too
                 parent = compute_header_digest(block.header)
                 client = self._light_clients[calls.address]
                 client.require_link(child.header, child.certificate, parent, block.height + 1)

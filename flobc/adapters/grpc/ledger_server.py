@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
+import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NoReturn
@@ -163,13 +163,12 @@ class LedgerServicer:
         # An older model must be computed, so only a few are at once. It stays in memory for this call alone.
         newest_header = await self._read_header(await self._certified.read_head())
         is_older = digest != newest_header.model
-        async with self._older_models.hold(get_client()) if is_older else contextlib.nullcontext():
-            model = require_found(await self._models.get(digest), f"model {digest.hex()[:12]}")
+        read = self._read_older_model if is_older else self._models.get
+        model = require_found(await read(digest), f"model {digest.hex()[:12]}")
 
-        async with hold_memory(model.nbytes) if is_older else contextlib.nullcontext():
-            chunk_size = self._genesis.model.chunk_size
-            contents = pieces_pb2.ModelContents(digest=digest, size=model.size, chunk_size=chunk_size)
-            await send_model(context, ledger_pb2.GetModelResponse, model, contents, request.first_piece)
+        contents = pieces_pb2.ModelContents(digest=digest, size=model.size, chunk_size=self._genesis.model.chunk_size)
+        response = ledger_pb2.GetModelResponse
+        await send_model(context, response, model, contents, request.first_piece, is_shared=not is_older)
 
     @answering
     async def GetStep(self, request: ledger_pb2.GetStepRequest, context: grpc.aio.ServicerContext) -> None:
@@ -244,6 +243,11 @@ class LedgerServicer:
     async def GetStudy(self, request: ledger_pb2.GetStudyRequest, context: grpc.aio.ServicerContext) -> None:
         """Stream the proof of the chain's study."""
         await send_object(context, ledger_pb2.GetStudyResponse, require_found(self._study, "a study"), "the study")
+
+    async def _read_older_model(self, digest: bytes) -> Vector | None:
+        """Return a model when it is this client's turn. A client that leaves cannot stop the computation."""
+        await self._older_models.acquire(get_client())
+        return await asyncio.shield(self._older_models.start(self._models.get(digest)))
 
     async def _prove(self, digest: bytes, keys: Sequence[bytes]) -> bytes:
         """Return an encoded proof. The state's tree is released before the proof is sent."""

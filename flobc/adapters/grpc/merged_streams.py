@@ -203,7 +203,10 @@ class MergedStreams:
             now_s = time.monotonic()
             if address not in self._failing_since_s or now_s > start_s + self._servers.timeouts.call_s:
                 self._failing_since_s[address] = now_s
-            if self._failures.is_wrong(address):
+
+            # The other ledgers may be stale, so this report can be the only sign of why no block comes.
+            has_failed_long = now_s >= self._failing_since_s[address] + self._servers.timeouts.retry_s
+            if has_failed_long or self._failures.is_wrong(address):
                 self._servers.report(address, *self._failures.explain(address))
 
     def _learn_height(self, calls: ServerCalls) -> None:

@@ -17,7 +17,16 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
 from flobc.adapters.grpc.connections import TlsFiles, TlsSettings
-from flobc.adapters.grpc.fair_shares import MAX_CALLS, MAX_HELD_BYTES, STORE_THREADS, Client, FairLimit, Shares
+from flobc.adapters.grpc.fair_shares import (
+    MAX_CALLS,
+    MAX_HELD_BYTES,
+    MAX_UNREAD_CALLS,
+    STORE_THREADS,
+    Client,
+    FairLimit,
+    Shares,
+    UnreadCalls,
+)
 from flobc.adapters.grpc.interceptors import AdmissionInterceptor, TelemetryInterceptor
 from flobc.adapters.grpc.servicers import BlobServicer, GetCheckpoint
 from flobc.adapters.grpc.streaming import SERVER_OPTIONS
@@ -117,7 +126,11 @@ class ServiceServer:
         self._health = health.aio.HealthServicer()
 
         # gRPC's own limit for calls is not set, because it would refuse the newest call, whoever has the others.
-        shares = Shares(FairLimit(MAX_CALLS, self._report_limited), FairLimit(MAX_HELD_BYTES, self._report_limited))
+        shares = Shares(
+            calls=FairLimit(MAX_CALLS, self._report_limited),
+            memory=FairLimit(MAX_HELD_BYTES, self._report_limited),
+            unread=UnreadCalls(MAX_UNREAD_CALLS, self._report_limited),
+        )
         interceptors = (AdmissionInterceptor(shares), TelemetryInterceptor(self._service, self._meter, self._tracer))
         self._server = grpc.aio.server(interceptors=interceptors, options=SERVER_OPTIONS)
         self._add_all(self._server)

@@ -8,13 +8,14 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 
-from flobc.adapters.grpc.fair_shares import hold_memory, run_in_turn
+from flobc.adapters.grpc.fair_shares import run_in_turn
 from flobc.adapters.grpc.generated import blobs_pb2, pieces_pb2
 from flobc.adapters.grpc.streaming import (
     MAX_CHUNK_BYTES,
     SharedReads,
     SharedSteps,
     answering,
+    hold_answer,
     refuse,
     require_digest,
     require_first,
@@ -90,7 +91,7 @@ class BlobServicer:
             await refuse(context, grpc.StatusCode.RESOURCE_EXHAUSTED, message)
         require_first(request.first_chunk, len(payload.chunks), "chunk")
 
-        async with hold_memory(payload.header.size_bytes):
+        async with hold_answer(payload.header.size_bytes, message_bytes=MAX_CHUNK_BYTES):
             await send(context, blobs_pb2.GetPayloadResponse(header=encode(payload.header)))
             for chunk in payload.chunks[request.first_chunk :]:
                 await send(context, blobs_pb2.GetPayloadResponse(chunk=chunk))

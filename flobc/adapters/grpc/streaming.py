@@ -7,7 +7,6 @@ import contextlib
 import dataclasses
 import functools
 import logging
-import traceback
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 from weakref import WeakValueDictionary
@@ -120,12 +119,8 @@ def answering(answer: Callable[[Any, Any, Any], Awaitable[V]]) -> Callable[[Any,
     async def wrapped(service: Any, request: Any, context: grpc.aio.ServicerContext) -> V:
         try:
             return await answer(service, request, context)
-        except ShareExceeded:  # the interceptor that has admitted the call ends it
+        except (ShareExceeded, ReaderStalled):  # the interceptor that has admitted the call ends it
             raise
-        except ReaderStalled as error:
-            # Sending the status may block too. Clear the frames first, so that the large object is freed.
-            traceback.clear_frames(error.__traceback__)
-            await refuse(context, grpc.StatusCode.RESOURCE_EXHAUSTED, str(error))
         except (TransientError, OSError) as error:
             logger.warning("a store is unreachable: %s", error)
             message = "This server's store is unreachable; try again or use another server."
@@ -188,10 +183,23 @@ async def send(context: grpc.aio.ServicerContext, message: Any) -> None:
         raise ReaderStalled(reason, 1.0) from None
 
 
+def hold_answer(
+    size_bytes: int, *, is_shared: bool = False, message_bytes: int = PIECE_BYTES
+) -> contextlib.AbstractAsyncContextManager[None]:
+    """Context manager: charge the client for an answer while it is sent. It may raise ShareExceeded.
+
+    Args:
+        size_bytes: The size of the whole answer.
+        is_shared: Whether the server has the answer in memory for all clients, so that only a message counts.
+        message_bytes: The size of its messages. The one that waits for the client exists twice, here and within gRPC.
+    """
+    return hold_memory((0 if is_shared else size_bytes) + 2 * min(size_bytes, message_bytes))
+
+
 async def send_object(context: grpc.aio.ServicerContext, response: Callable[..., Any], data: bytes, what: str) -> None:
     """Stream canonical bytes: first their size, then the pieces."""
     await _require_size(context, len(data), MAX_OBJECT_BYTES, what)
-    async with hold_memory(len(data)):
+    async with hold_answer(len(data)):
         await send(context, response(contents=pieces_pb2.Contents(size_bytes=len(data))))
         await _send_pieces(context, response, memoryview(data), first=0)
 
@@ -202,6 +210,8 @@ async def send_model(
     model: Vector,
     contents: pieces_pb2.ModelContents,
     first: int,
+    *,
+    is_shared: bool = True,
 ) -> None:
     """Stream a model of shape (D,): first its description, then the pieces from ``first`` on."""
     size_bytes = 4 * model.size  # in float32
@@ -209,8 +219,9 @@ async def send_model(
     require_first(first, count_pieces(size_bytes), "piece")
 
     data = np.ascontiguousarray(model, dtype="<f4").view(np.uint8).data
-    await send(context, response(contents=contents))
-    await _send_pieces(context, response, data, first)
+    async with hold_answer(size_bytes, is_shared=is_shared):
+        await send(context, response(contents=contents))
+        await _send_pieces(context, response, data, first)
 
 
 async def send_step(
@@ -218,8 +229,9 @@ async def send_step(
 ) -> None:
     """Stream a step: first its size, then the pieces from ``first`` on."""
     require_first(first, count_pieces(len(step)), "piece")
-    await send(context, response(contents=pieces_pb2.Contents(size_bytes=len(step))))
-    await _send_pieces(context, response, step, first)
+    async with hold_answer(len(step), is_shared=True):
+        await send(context, response(contents=pieces_pb2.Contents(size_bytes=len(step))))
+        await _send_pieces(context, response, step, first)
 
 
 async def _send_pieces(
