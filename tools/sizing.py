@@ -15,7 +15,7 @@ from flobc.node.retention import LINGERING_ROUNDS, compute_updates_window_s
 from flobc.numerics.codecs.registry import Codec, get_codec
 from flobc.numerics.optimizer_state import MOMENTS
 from flobc.ports.stores import MAX_MODEL_BYTES
-from flobc.preparation.resolve import COMPRESS_FROM, choose_codec
+from flobc.preparation.codec_choice import COMPRESS_FROM, choose_codec
 from flobc.protocol.params import ChainParams
 from flobc.protocol.quorum import get_quorum
 from flobc.protocol.roles.optimizer_access import is_optimizer_state_private
@@ -65,8 +65,8 @@ class Deployment:
 
     @property
     def params(self) -> ChainParams:
-        """The default params for the model, if it is trained with SGD."""
-        return choose_codec(PARAMS, self.parameters, is_sgd=True)
+        """The default params for the model, unless it is a convolutional network that is trained with SGD."""
+        return choose_codec(PARAMS, self.parameters).params
 
     @property
     def codec(self) -> Codec:
@@ -261,10 +261,9 @@ memory in this table.
 ASSUMPTIONS = """
 The table assumes:
 
-- the default parameters: scheme `bsp`, one update of each trainer per round, and the codec `sparse` from
-  {sparse_from:,} parameters on, `int16` below. With another optimiser than SGD, `sign` replaces `sparse`
-  ([compression](../train/compression.md)). Updates and steps of `sign` take 2.1
-  times the bytes of `sparse`, and those of `int16` 32 times;
+- the default parameters: scheme `bsp`, one update of each trainer per round, and the codec `sign` from
+  {sign_from:,} parameters on, `int16` below ([compression](../train/compression.md)). Updates and steps of `int16` take
+  7.5 times the bytes of `sign`. A convolutional network with SGD gets `sparse`, which takes 0.42 times as many;
 - one ledger, which keeps the newest {kept:,} blocks (`FLOBC_KEEP_BLOCKS`). If all blocks are kept, Redis and Kafka's
   log grow without limit, by {redis_kb:.0f} kB and {log_kb:.0f} kB per block with 7 trainers and 3 validators;
 - Kafka deletes old updates (`kafka.keepUpdates: false` in the chart's values, or `flobc up --forget-updates`);
@@ -396,7 +395,7 @@ def build_page() -> str:
     ten = Deployment(parameters=1, trainers=7, validators=3, rounds_per_hour=1)
     redis_bytes = compute_block_bytes(ten) + compute_state_bytes(ten) + ENTRY_BYTES
     text = ASSUMPTIONS.format(
-        sparse_from=COMPRESS_FROM,
+        sign_from=COMPRESS_FROM,
         kept=ten.kept_blocks,
         redis_kb=redis_bytes / 1000,
         log_kb=compute_log_bytes(ten) / 1000,

@@ -58,7 +58,7 @@ from flobc.host.process_memory import keep_freed_memory, reduced_garbage_collect
 from flobc.learning.task_api.capabilities import ProcessTask, has_capability
 from flobc.learning.task_api.task import Task
 from flobc.preparation.genesis_builder import prepare_chain
-from flobc.preparation.resolve import describe_settings, is_same_run, resolve, resolve_stored
+from flobc.preparation.resolve import describe_codec, describe_settings, is_same_run, resolve, resolve_stored
 from flobc.protocol.blocks import Reason, compute_header_digest
 from flobc.protocol.consensus.presence import is_over
 from flobc.protocol.update_protection import get_protection
@@ -325,6 +325,7 @@ def show_result(
 
     yield "verified", "yes: every certificate, and every step from the genesis to the head"
     yield "updates", f"{summary['accepted']} accepted, {summary['rejected']} rejected"
+    yield "codec", describe_codec(settings)
     yield "traffic", traffic
     yield "seed", settings.seed
     yield "seconds", f"{seconds:.1f}"

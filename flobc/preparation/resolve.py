@@ -54,16 +54,15 @@ from flobc.learning.tasks import get_task
 from flobc.learning.user_code.plugins import pin_rule
 from flobc.learning.user_code.task_code import validate_same_code, warn_of_other_versions
 from flobc.preparation import privacy_defaults
+from flobc.preparation.codec_choice import choose_codec, is_convolutional
 from flobc.preparation.presets import ADAM_LEARNING_RATE, ADAPTABLE, IMPLIED, MASKED_WITH_SGD, PRESETS, WITH_LOCAL_ADAM
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import ModelSpec
 from flobc.protocol.params import (
     AUTO,
-    COORDINATE_RULES,
     MAX_AGREED_SIZES,
     MIN_MASKED_UPDATES,
-    RULES,
     ChainParams,
     get_sizes,
 )
@@ -80,10 +79,6 @@ _FROM_MODEL = "follows from the model"
 _FROM_ROUNDS = "follows from --rounds"
 """Five of the sources of a value."""
 
-COMPRESS_FROM = 500_000
-"""From this number of trained parameters on, an update of ``int16`` has a megabyte, and ``auto`` compresses more."""
-_BASE_PER_ADAPTER = 10
-"""From this ratio on, an adapter in ``int16`` is about as small as the whole model in ``sign``."""
 CHUNK_SIZE = 2**17
 SPARSE_CHUNK_SIZE = 2**19
 """Default numbers per chunk. Each chunk costs every validator the same time, however few bytes the codec leaves."""
@@ -574,7 +569,8 @@ def _resolve_resumed(
         parameter = PARAMETERS[name]
         # Running services would not notice a new value. They are restarted only for another last round.
         may_change = name in training_changes or (parameter.node and (purpose == "run" or name == "rounds"))
-        was_auto = (name, value) == ("codec", AUTO) and stored_settings.sources.get(name, _FROM_MODEL) == _FROM_MODEL
+        source = stored_settings.sources.get(name, _FROM_MODEL)
+        was_auto = (name, value) == ("codec", AUTO) and source.startswith(_FROM_MODEL)
         # The genesis holds the codec that ``auto`` chose, so asking for ``auto`` again is no change.
         if value != values.by_name[name] and not may_change and not was_auto:
             new_run_hint = ", or start a new run with --new" if purpose == "run" else ""
@@ -745,29 +741,6 @@ def end_at(settings: ResolvedSettings, height: int) -> ResolvedSettings:
     return dataclasses.replace(settings, rounds=height, sources={**settings.sources, "rounds": "the run ended early"})
 
 
-def choose_codec(params: ChainParams, trained: int, *, is_sgd: bool, frozen: int = 0) -> ChainParams:
-    """Return the params with a real codec in place of ``auto``, for a model with this many trained parameters.
-
-    Rounds of small models wait for round trips, not for bytes, so they keep ``int16``. So do chains with differential
-    privacy, whose updates are mostly noise. ``sparse`` needs the uneven SGD updates (ADR 28). An adapter on many
-    ``frozen`` parameters keeps ``int16`` instead of ``sign``, which would need more of its slow rounds (ADR 68).
-
-    >>> [choose_codec(ChainParams(), trained, is_sgd=True).codec for trained in (50_000, 11_000_000)]
-    ['int16', 'sparse']
-    >>> choose_codec(ChainParams(), 11_000_000, is_sgd=False).codec
-    'sign'
-    """
-    if params.codec != AUTO:
-        return params
-
-    rule = params.aggregation.rule
-    may_need_dense = rule in COORDINATE_RULES or rule not in RULES  # nothing is known about a plug-in
-    is_adapter = not is_sgd and frozen >= _BASE_PER_ADAPTER * trained
-    if trained < COMPRESS_FROM or is_adapter or params.privacy.noise or may_need_dense:
-        return dataclasses.replace(params, codec="int16")
-    return dataclasses.replace(params, codec="sparse" if is_sgd else "sign")
-
-
 def fit_to_model(settings: ResolvedSettings, task: Task, model: ModelSpec) -> ResolvedSettings:
     """Return the settings with the codec, chunk size and learning rate that suit the model, unless they were chosen.
 
@@ -787,6 +760,12 @@ def fit_training(settings: ResolvedSettings, task: Task) -> ResolvedSettings:
     return dataclasses.replace(
         settings, training=dataclasses.replace(settings.training, **adopted_settings), sources=sources
     )
+
+
+def note_codec_reason(settings: ResolvedSettings, fitted: ResolvedSettings) -> ResolvedSettings:
+    """Return the settings to store, with the reason for the codec of the ``fitted`` ones. The genesis has the codec."""
+    reasons = {name: source for name, source in fitted.sources.items() if name.startswith("codec")}
+    return dataclasses.replace(settings, sources={**settings.sources, **reasons})
 
 
 def is_same_run(stored: ResolvedSettings, fresh: ResolvedSettings, task: Task, model: ModelSpec) -> bool:
@@ -812,15 +791,23 @@ def is_same_run(stored: ResolvedSettings, fresh: ResolvedSettings, task: Task, m
 def _fit_codec(settings: ResolvedSettings, task: Task, model: ModelSpec) -> ResolvedSettings:
     """Return the settings with a codec in place of ``auto``, and with a chunk size if the user chose none."""
     is_sgd = settings.training.optimizer == "sgd" and has_capability(task, LoopDeclaringTask) and not task.has_own_loop
-    params = choose_codec(settings.params, model.count("train"), is_sgd=is_sgd, frozen=model.count("frozen"))
+    choice = choose_codec(
+        settings.params,
+        model.count("train"),
+        frozen=model.count("frozen"),
+        is_cnn_with_sgd=is_sgd and is_convolutional(model),
+    )
+    params = choice.params
 
     # Running statistics are not compressed, so many of them would make a large chunk too long for a record.
     has_few_statistics = model.size - model.count("train") <= CHUNK_SIZE
     default_chunk_size = SPARSE_CHUNK_SIZE if params.codec == "sparse" and has_few_statistics else CHUNK_SIZE
 
     sources = dict(settings.sources)
-    if settings.params.codec == AUTO:
-        sources["codec"] = _FROM_MODEL
+    if choice.reason:
+        sources["codec"] = f"{_FROM_MODEL}: {choice.reason}"
+    if params.density_shift != settings.params.density_shift:
+        sources["codec.density"] = _FROM_MODEL
     if not settings.chunk_size:
         sources["chunk_size"] = _FROM_MODEL
     return dataclasses.replace(
@@ -846,6 +833,11 @@ def describe_settings(settings: ResolvedSettings, purpose: Purpose = "run") -> l
         source = settings.sources.get(name, DEFAULT)
         rows.append({"parameter": name, "value": parameter.show(values[name]), "source": source})
     return rows
+
+
+def describe_codec(settings: ResolvedSettings) -> str:
+    """Return the codec of settings that are fitted to their model, and who or what chose it."""
+    return f"{settings.params.codec} ({settings.sources.get('codec', DEFAULT)})"
 
 
 def describe_params(params: ChainParams) -> dict[str, str]:

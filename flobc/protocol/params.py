@@ -336,8 +336,8 @@ class ChainParams:
     admission: AdmissionParams = _group(AdmissionParams, "admission")
     codec: CodecName = declare(
         AUTO,
-        "how updates and steps are encoded; sign: one bit per coordinate; sparse: only the largest coordinates; auto: "
-        "for large models sparse with SGD and sign with other optimizers, and otherwise int16",
+        "how updates and steps are encoded; sign: two bits per coordinate; sparse: only the largest coordinates; "
+        "auto: int16 for small models, sparse for large convolutional networks with SGD, and sign for others",
         choices=(AUTO, *CODECS),
     )
     density_shift: U8 = declare(

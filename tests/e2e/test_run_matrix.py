@@ -73,7 +73,7 @@ def collect_headers(codec: str) -> tuple[UpdateHeader, ...]:
     return tuple(header for block in simulation.blocks for header in block.body.headers)
 
 
-@pytest.mark.parametrize(("codec", "share"), [("int16", 0.55), ("sign", 0.035), ("sparse", 0.017)])
+@pytest.mark.parametrize(("codec", "share"), [("int16", 0.55), ("sign", 0.07), ("sparse", 0.017)])
 def test_codecs_save_what_they_promise(codec: str, share: float) -> None:
     plain = collect_headers("float32")
     saved = collect_headers(codec)

@@ -21,8 +21,9 @@ from flobc.learning.task_api.model_spec import build_model_spec
 from flobc.learning.tasks import get_task
 from flobc.node.local_update import find_mechanism
 from flobc.node.round_results import find_result_defect
+from flobc.preparation.codec_choice import COMPRESS_FROM, choose_codec
 from flobc.preparation.genesis_builder import prepare_chain
-from flobc.preparation.resolve import COMPRESS_FROM, choose_codec, fit_to_model, resolve
+from flobc.preparation.resolve import describe_codec, fit_to_model, resolve
 from flobc.protocol.blocks import Closing
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import ModelSpec, TensorSpec
@@ -139,8 +140,8 @@ def test_a_step_changes_only_its_share_of_the_model() -> None:
     ("given", "trained", "codec"),
     [
         ({}, COMPRESS_FROM - 1, "int16"),
-        ({}, COMPRESS_FROM, "sparse"),
-        ({"aggregator": "multi_krum"}, COMPRESS_FROM, "sparse"),
+        ({}, COMPRESS_FROM, "sign"),
+        ({"aggregator": "multi_krum"}, COMPRESS_FROM, "sign"),
         ({"aggregator": "median"}, COMPRESS_FROM, "int16"),
         ({"dp_epsilon": 8}, COMPRESS_FROM, "int16"),
         ({"preset": "fedavg"}, COMPRESS_FROM, "float32"),
@@ -148,11 +149,11 @@ def test_a_step_changes_only_its_share_of_the_model() -> None:
     ],
 )
 def test_the_default_codec_follows_the_model(given: dict, trained: int, codec: str) -> None:
-    assert choose_codec(resolve_keywords(**given).params, trained, is_sgd=True).codec == codec
+    assert choose_codec(resolve_keywords(**given).params, trained).params.codec == codec
 
 
 def test_a_task_without_torch_is_not_taken_to_use_sgd() -> None:
-    spec = ModelSpec((TensorSpec("w", (COMPRESS_FROM,), "float32", "train"),), COMPRESS_FROM, 1 << 17)
+    spec = ModelSpec((TensorSpec("w", (COMPRESS_FROM, 1, 1, 1), "float32", "train"),), COMPRESS_FROM, 1 << 17)
     assert fit_to_model(*resolve({"task": TASK}), spec).params.codec == "sign"
 
 
@@ -172,11 +173,20 @@ def test_private_steps_are_sized_for_the_trainers_of_a_round() -> None:
 
 
 @pytest.mark.parametrize(
-    ("optimizer", "loop", "codec"), [("sgd", None, "sparse"), ("adamw", None, "sign"), ("sgd", lambda *_: None, "sign")]
+    ("build", "optimizer", "loop", "codec"),
+    [
+        (lambda: nn.Conv2d(250, 250, 3), "sgd", None, "sparse"),
+        (lambda: nn.Conv2d(250, 250, 3), "adamw", None, "sign"),
+        (lambda: nn.Conv2d(250, 250, 3), "sgd", lambda *_: None, "sign"),
+        (lambda: nn.Linear(1_000, 500), "sgd", None, "sign"),
+        (lambda: nn.Sequential(nn.Embedding(1_000, 250), nn.Conv2d(250, 250, 3)), "sgd", None, "sign"),
+    ],
 )
-def test_only_sgd_makes_a_chain_sparse_by_default(optimizer: str, loop, codec: str) -> None:
-    task = TorchTask("wide", lambda: nn.Linear(1_000, 500), None, TrainSettings(optimizer=optimizer), train_model=loop)
-    assert fit_to_model(*resolve({}, task), build_model_spec(task.model_info(), 1 << 17)).params.codec == codec
+def test_only_convolutions_with_sgd_make_a_chain_sparse_by_default(build, optimizer: str, loop, codec: str) -> None:
+    task = TorchTask("wide", build, None, TrainSettings(optimizer=optimizer), train_model=loop)
+    settings = fit_to_model(*resolve({}, task), build_model_spec(task.model_info(), 1 << 17))
+    assert (settings.params.codec, settings.params.density_shift) == (codec, 3 if codec == "sparse" else 4)
+    assert describe_codec(settings).startswith(f"{codec} (follows from the model: ")
 
 
 @pytest.mark.parametrize(

@@ -19,6 +19,7 @@ from flobc.numerics.codecs.registry import CODEC_NAMES, get_codec
 from flobc.numerics.codecs.sparsification import BLOCK, SparseCodec
 from flobc.numerics.codecs.steps import StepCoding
 from flobc.numerics.flat_vectors import LARGEST, NO_SUM, SMALLEST, Layout
+from flobc.numerics.server_optimizers import Moments, OptimizerSpec, apply_optimizer
 from flobc.numerics.shares import RuleSpec
 from flobc.numerics.thread_pool import inline, spread
 from flobc.protocol.genesis import ModelSpec, TensorSpec
@@ -33,6 +34,7 @@ KINDS = {
     "all equal": lambda rng, n: np.full(n, 0.3),
     "nearly equal": lambda rng, n: 1 + 1e-4 * rng.random(n),
     "mostly zeros": lambda rng, n: rng.standard_normal(n) * (rng.random(n) < 0.01),
+    "one zero": lambda rng, n: rng.standard_normal(n) * (np.arange(n) > 0),
     "tiny": lambda rng, n: rng.standard_normal(n) * 2.0**-95,
 }
 kinds = st.sampled_from(list(KINDS))
@@ -42,8 +44,49 @@ def draw(kind: str, seed: int, count: int) -> np.ndarray:
     return KINDS[kind](np.random.default_rng(seed), count).astype(np.float32)
 
 
-def cut_level(sizes: list[float]) -> int:
-    return struct.unpack("<I", struct.pack("<f", sum(sizes) / len(sizes)))[0] >> 16 if sizes else 0
+def mean(numbers: list) -> float:
+    return sum(numbers) / len(numbers) if numbers else 0.0
+
+
+def find_sizes(values: list[float]) -> tuple[list[int], float]:
+    """AGG-38: the sizes of a block, and their unit."""
+    unit = 2.0 ** (math.frexp(max(map(abs, values)))[1] - 15)
+    return [math.floor(abs(value) / unit) for value in values], unit
+
+
+def cut_levels(values: list[float], low: float, lows: int, high: float, highs: int) -> list[int]:
+    """AGG-38: the bits of both levels, for these means of so many coordinates."""
+    if not highs:
+        return [0, 0]
+    sizes, unit = find_sizes(values)
+    gain = sum(size * size for size in sizes) * unit * unit / (low * low * lows + high * high * highs)
+    levels = [min(min(max(gain, 1), 4 / 3) * level, 255 * 2.0**119) for level in (low, high)]
+    return [struct.unpack("<I", struct.pack("<f", level))[0] >> 16 for level in levels]
+
+
+def read_level(bits: int) -> float:
+    return struct.unpack("<f", struct.pack("<I", bits << 16))[0]
+
+
+def encode_signs(values: list[float]) -> tuple[bytes, list[float]]:
+    sizes, unit = find_sizes(values)
+    border = sum(size * size for size in sizes) / sum(sizes) if any(sizes) else 1
+    for _ in range(3):
+        is_high = [size >= border for size in sizes]
+        high_mean = mean([size for size in sizes if size >= border])
+        low_mean = mean([size for size in sizes if size < border]) if all(sizes) else 0.0
+        border = (low_mean + high_mean) / 2 or 1
+    low, high = cut_levels(values, low_mean * unit, is_high.count(False), high_mean * unit, is_high.count(True))
+    if low == high > 0:
+        low = 0
+        is_high = [True] * len(values)
+
+    magnitudes = [read_level(high if flag else low) for flag in is_high]
+    decoded = list(map(math.copysign, magnitudes, values))
+    data = struct.pack("<HH", low, high)
+    for flags in (is_high, [value < 0 for value in decoded]):
+        data += sum(flag << at for at, flag in enumerate(flags)).to_bytes(math.ceil(len(values) / 8), "little")
+    return data, decoded
 
 
 def encode_block(values: list[float], shift: int) -> tuple[bytes, list[float]]:
@@ -51,9 +94,10 @@ def encode_block(values: list[float], shift: int) -> tuple[bytes, list[float]]:
     candidates = [at for at, value in enumerate(values) if abs(value) >= 2.0**-95]
     kept = sorted(sorted(candidates, key=lambda at: (-abs(values[at]), at))[:slots])
     sizes = [abs(values[at]) for at in kept]
-    border = sum(sizes) / len(sizes) if sizes else 0.0
-    low = cut_level([size for size in sizes if size < border])
-    high = cut_level([size for size in sizes if size >= border])
+    border = mean(sizes)
+    lows = [size for size in sizes if size < border]
+    highs = [size for size in sizes if size >= border]
+    low, high = cut_levels(values, mean(lows), len(lows), mean(highs), len(highs))
     if low == high:
         low = border = 0
     bitmap = fields = 0
@@ -62,15 +106,14 @@ def encode_block(values: list[float], shift: int) -> tuple[bytes, list[float]]:
         is_high = abs(values[at]) >= border
         bitmap |= 1 << (at // 2**shift + j)
         fields |= (at % 2**shift + is_high * 2**shift + (values[at] < 0) * 2 ** (shift + 1)) << j * (shift + 2)
-        level = struct.unpack("<f", struct.pack("<I", (high if is_high else low) << 16))[0]
-        decoded[at] = math.copysign(level, values[at])
+        decoded[at] = math.copysign(read_level(high if is_high else low), values[at])
     parts = (bitmap.to_bytes(math.ceil(slots / 4), "little"), fields.to_bytes(-(-slots * (shift + 2) // 8), "little"))
     return struct.pack("<HH", low, high) + b"".join(parts), decoded
 
 
 @given(kinds, seeds, st.sampled_from([1, 2, 17, 300, BLOCK, BLOCK + 33]), shifts)
 def test_the_encoder_follows_the_specification(kind: str, seed: int, count: int, shift: int) -> None:
-    """AGG-8, AGG-15, AGG-17, AGG-18."""
+    """AGG-8, AGG-15, AGG-17, AGG-18, AGG-38."""
     delta = draw(kind, seed, count)
     old = draw(kind, seed + 1, count)
     wanted = (delta + np.float32(1 - 2.0**-shift) * old).astype(np.float32)
@@ -89,27 +132,18 @@ def test_the_encoder_follows_the_specification(kind: str, seed: int, count: int,
 
 @given(kinds, seeds, st.sampled_from([1, 7, 8, 33, 256, 300, 1_000]))
 def test_the_encoder_of_signs_follows_the_specification(kind: str, seed: int, count: int) -> None:
-    """AGG-8, AGG-15, AGG-34."""
+    """AGG-8, AGG-15, AGG-34, AGG-38."""
     delta = draw(kind, seed, count)
     old = draw(kind, seed + 1, count)
     wanted = (delta + np.float32(0.75) * old).astype(np.float32)
     wanted[np.abs(wanted) < 2.0**-95] = 0
 
-    data = b""
-    decoded = []
-    for at in range(0, count, 256):
-        values = wanted[at : at + 256].tolist()
-        bits = cut_level([abs(value) for value in values])
-        level = struct.unpack("<f", struct.pack("<I", bits << 16))[0]
-        signs = sum((value < 0) << index for index, value in enumerate(values))
-        if level < 2.0**-95:
-            bits = level = signs = 0
-        data += struct.pack("<H", bits) + signs.to_bytes(-(-len(values) // 8), "little")
-        decoded += [-level if value < 0 else level for value in values]
+    blocks = [encode_signs(wanted[at : at + 256].tolist()) for at in range(0, count, 256)]
+    decoded = [value for _, values in blocks for value in values]
 
     layout = Layout.uniform(count)
     encoded = encode_update(delta, layout, get_codec("sign"), count, residual=old)
-    assert encoded.chunks == (data,)
+    assert encoded.chunks == (b"".join(data for data, _ in blocks),)
     assert decode_update(encoded.chunks, layout, get_codec("sign"), count).update.tolist() == decoded
     assert encoded.residual.tolist() == (wanted - np.float32(decoded)).tolist()
     assert encoded.norm == math.isqrt(math.floor(sum(Fraction(value) ** 2 for value in decoded) * 2**48))
@@ -154,6 +188,15 @@ def test_the_head_is_the_small_end_of_a_model(sizes: tuple[int, ...], head: int)
     assert spec.count_head() == head
 
 
+def write_exact_signs(values: np.ndarray) -> bytes:
+    """AGG-34: the one valid block for values that have at most two magnitudes."""
+    magnitudes = np.abs(values)
+    high = magnitudes.max()
+    low = magnitudes.min() if magnitudes.min() < high else 0
+    bitmaps = (np.packbits(flags, bitorder="little").tobytes() for flags in (magnitudes > low, values < 0))
+    return (np.float32([low, high]).view(np.uint32) >> 16).astype("<u2").tobytes() + b"".join(bitmaps)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["sign", "sparse"])
 @given(kind=kinds, seed=seeds, count=st.integers(1, 300), shift=shifts, data=st.data())
@@ -172,7 +215,11 @@ def test_changed_bytes_are_refused_or_the_only_ones_for_their_values(
             decoded = decode_update([changed], layout, codec, count)
         except PayloadFault:
             continue
-        assert encode_update(decoded.update, layout, codec, count).chunks == (changed,)
+        if name == "sparse":
+            assert encode_update(decoded.update, layout, codec, count).chunks == (changed,)
+        else:  # its encoder cuts the sizes to 15 bits, so it does not give back every valid block
+            blocks = [decoded.update[at : at + 256] for at in range(0, count, 256)]
+            assert b"".join(map(write_exact_signs, blocks)) == changed
 
 
 @pytest.mark.parametrize("content", [b"\xff", b"\x55", b""])
@@ -272,8 +319,53 @@ def test_steps_do_not_depend_on_the_threads_and_reach_their_target(name: str) ->
         alone = coding.encode(target.copy(), model, None)[0]
     with spread():
         assert coding.encode(target.copy(), model, None)[0] == alone
-    for _ in range(60 if name in ("sign", "sparse") else 3):
+    for _ in range(80 if name in ("sign", "sparse") else 3):
         model = coding.apply(model, coding.encode(target.copy(), model, None)[0])
-    errors = np.abs(model - target)
-    # Without its residual, a lone outlier in a block of signs moves only by the block's mean magnitude.
-    assert (errors.mean() if name == "sign" else errors.max()) < 0.01
+    assert np.abs(model - target).max() < 0.01
+
+
+CHANGED = {
+    "two of four": lambda rng, n: np.arange(n) % 4 < 2,
+    "rows of 8": lambda rng, n: np.repeat(rng.random(n // 8) < 0.1, 8),
+    "single weights": lambda rng, n: rng.random(n) < 0.02,
+    "all but few": lambda rng, n: rng.random(n) < 0.995,
+}
+
+
+@pytest.mark.parametrize("name", CODEC_NAMES)
+@pytest.mark.parametrize("pattern", CHANGED)
+@pytest.mark.parametrize("optimizer", ["nesterov", "adam"])
+def test_what_no_trainer_changes_stays_as_it_is(name: str, pattern: str, optimizer: str) -> None:
+    """AGG-39: through residuals, the mean, the server optimiser and the step."""
+    layout = Layout(4_800, 4_800, 4_800, head=40)
+    coding = StepCoding(layout, get_codec(name), 2_000)
+    is_changed = CHANGED[pattern](np.random.default_rng(0), layout.size)
+    first = model = draw("normal", 0, layout.size) * (np.arange(layout.size) % 3 > 0)
+
+    residuals = [None, None]
+    step_residual = None
+    moments = Moments()
+    for height in range(4):
+        deltas = [draw("heavy tails", 2 * height + at, layout.size) * is_changed for at in range(2)]
+        updates = [encode_update(deltas[at], layout, coding.codec, 2_000, residual=residuals[at]) for at in range(2)]
+        residuals = [update.residual for update in updates]
+
+        source = EncodedSource([update.chunks for update in updates], layout, coding.codec, 2_000)
+        given = {"weights": [1 << 19] * 2, "discounts": [65_536] * 2, "norms": [update.norm for update in updates]}
+        target = apply_rule(RuleSpec("weighted_mean"), model, source, layout=layout, **given).model
+        moments = apply_optimizer(OptimizerSpec(optimizer), model, target, moments, layout)
+        step, step_residual = coding.encode(target, model, step_residual)
+        model = coding.apply(model, step)
+
+    assert np.array_equal(model[~is_changed], first[~is_changed])
+    assert np.any(model[is_changed] != first[is_changed])
+
+
+@pytest.mark.parametrize("pattern", CHANGED)
+def test_signs_send_changes_at_their_full_length_however_few_they_are(pattern: str) -> None:
+    """AGG-34, AGG-38. Levels are rounded towards 0, by less than 1 %."""
+    layout = Layout.uniform(48_000)
+    delta = draw("normal", 0, layout.size) * CHANGED[pattern](np.random.default_rng(1), layout.size)
+    chunks = encode_update(delta, layout, get_codec("sign"), layout.size).chunks
+    decoded = decode_update(chunks, layout, get_codec("sign"), layout.size).update
+    assert 0.99 < decoded @ delta / (delta @ delta) <= 1

@@ -16,7 +16,7 @@ from flobc.chain.local_system_directory import (
 )
 from flobc.chain.named_code import allow_stored_code, mark_own
 from flobc.chain.readers import open_chain
-from flobc.chain.run_directory import is_run_directory, load_genesis
+from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
 from flobc.cli.click_extensions import command, flag, option
 from flobc.cli.output import Console
 from flobc.cli.run_options import (
@@ -33,7 +33,7 @@ from flobc.config.value_types import text, whole
 from flobc.errors import DataError, TransientError, UsageError
 from flobc.extras import has_extra
 from flobc.ops.local.system import create_system, start_system, stop_system
-from flobc.preparation.resolve import resolve
+from flobc.preparation.resolve import describe_codec, resolve
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.genesis import get_chain_id
 from flobc.report.traffic import compute_traffic
@@ -164,6 +164,7 @@ def _print_system(root: Path, plan: SystemPlan, console: Console) -> None:
 
     lines = [
         f"The system in {root} is running: Kafka {plan.kafka}, Redis {plan.redis}, ledger {plan.ledgers[0]}.",
+        f"Codec: {describe_codec(load_settings(root, genesis.params))}.",
         f"Traffic: {traffic}.",
     ]
     if explorer:

@@ -1,4 +1,10 @@
-"""What the codecs ``sign`` and ``sparse`` share: a *level* is the magnitude of many coordinates, as a bfloat16."""
+"""What the codecs ``sign`` and ``sparse`` share: a *level* is the magnitude of many coordinates, as a bfloat16.
+
+The mean magnitude of its coordinates is the level with the least error, but it makes every update too short. The rest
+arrives late or never, so the chain learns more slowly. Levels are therefore multiplied by a *gain* (AGG-38), which
+gives the decoded block the full length in the direction of the original. The error that remains is orthogonal to the
+update, and mostly cancels between trainers. Vargaftik and others use this scale in DRIVE (arXiv 2105.08339).
+"""
 
 from __future__ import annotations
 
@@ -6,6 +12,10 @@ import numpy as np
 
 from flobc.numerics.codecs.quantization import LARGEST_PATTERN, MIN_PATTERN, EncoderInput, Squares
 from flobc.numerics.numba_support import Float32s, Int32s, kernel, view_part
+
+MAX_GAIN = 4 / 3
+"""The gain of a block that keeps 3/4 of its energy. With 2, the few entries of ``sparse`` overshoot (ADR 114)."""
+_LARGEST_LEVEL = float(np.int32(LARGEST_PATTERN - (1 << 16)).view(np.float32))
 
 
 @kernel
@@ -36,9 +46,44 @@ def load_block(encoder_input: EncoderInput, start: int, decay: np.float32, value
 
 
 @kernel
-def round_level(size: float) -> int:
+def find_unit(peak: np.int32) -> float:
+    """Return the power of two in which a block's largest magnitude has 15 bits. ``peak`` has its float32 bits.
+
+    In this unit, magnitudes are cut to integers. Their sums are exact in any order, so they use vector instructions.
+    """
+    return np.float64(np.int32(((peak >> 23) - 14) << 23).view(np.float32))
+
+
+@kernel
+def compute_energy(values: Float32s, unit: float) -> float:
+    """Return the exact sum of the squares of a block's magnitudes, each cut to a multiple of ``unit``."""
+    scale = np.float32(1 / unit)
+    total = np.int64(0)
+    for i in range(len(values)):
+        size = np.int32(abs(values[i]) * scale)
+        total += np.int32(size * size)
+    return float(total) * unit * unit
+
+
+@kernel
+def scale_levels(means: tuple[float, float], counts: tuple[int, int], energy: float) -> tuple[int, int]:
+    """Return the bfloat16 bits of a block's low and high level (AGG-38).
+
+    Args:
+        means: The mean magnitude of the coordinates that get the low level, and of those that get the high one.
+        counts: The numbers of these coordinates.
+        energy: The sum of the squares of the whole block.
+    """
+    low, high = means
+    kept_energy = low * low * counts[0] + high * high * counts[1]
+    gain = min(max(energy / kept_energy, 1.0), MAX_GAIN)
+    return _round_level(gain * low), _round_level(gain * high)
+
+
+@kernel
+def _round_level(size: float) -> int:
     """Return the bits of a magnitude that is rounded to float32, and then towards 0 to bfloat16."""
-    return int(np.float32(size).view(np.int32) >> 16)
+    return int(np.float32(min(size, _LARGEST_LEVEL)).view(np.int32) >> 16)
 
 
 @kernel

@@ -24,7 +24,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import PayloadFault
-from flobc.numerics.codecs.levels import add_squares, get_level, load_block, round_level
+from flobc.numerics.codecs.levels import add_squares, compute_energy, find_unit, get_level, load_block, scale_levels
 from flobc.numerics.codecs.quantization import (
     LARGEST_PATTERN,
     MIN_PATTERN,
@@ -38,6 +38,7 @@ from flobc.numerics.flat_vectors import Entries, Sum
 from flobc.numerics.numba_support import Float32s, Int32s, Int64s, array_at, count_trailing_zeros, kernel, view_part
 
 _Bytes: TypeAlias = npt.NDArray[np.uint8]
+_Levels: TypeAlias = tuple[float, int, int]
 _widen: Any = np.int64
 """In a kernel, ``int`` keeps a narrow or unsigned type."""
 
@@ -174,7 +175,9 @@ def _encode_chunks(encoder_input: EncoderInput, places: Int64s, shift: int, squa
 
             positions = _select(sizes, peak, -(-length >> shift), memory)
             data = array_at(address, _count_block_bytes_in_kernel(length, shift), np.uint8)
-            _write_block(values, positions, shift, data, squares[index])
+            if len(positions):
+                levels = _find_levels(values, positions, compute_energy(values, find_unit(peak)))
+                _write_block(values, positions, levels, shift, data, squares[index])
 
             residual = view_part(encoder_input.rest, start, length)
             for i in range(len(residual)):
@@ -268,10 +271,11 @@ def _list_from(sizes: Int32s, min_size: np.int32, memory: _Memory) -> Int32s:
 
 
 @kernel
-def _find_levels(values: Float32s, positions: Int32s) -> tuple[float, int, int]:
+def _find_levels(values: Float32s, positions: Int32s, energy: float) -> _Levels:
     """Choose the two magnitudes, the *levels*, with which a block's values at ``positions`` are encoded.
 
-    The magnitudes are split at their mean, and each level is the mean of one side.
+    The magnitudes are split at their mean. Each level is the mean of one side, times the gain for a block with this
+    ``energy``.
 
     Returns:
         The magnitude from which on an entry gets the high level, and the bfloat16 bits of the low and the high level.
@@ -292,22 +296,22 @@ def _find_levels(values: Float32s, positions: Int32s) -> tuple[float, int, int]:
         low_sum += size * (1 - is_high)
         num_high += is_high
 
-    high_level = round_level(high_sum / num_high)
-    low_level = round_level(low_sum / (len(positions) - num_high)) if num_high < len(positions) else high_level
-    return (border, low_level, high_level) if low_level < high_level else (0.0, 0, high_level)
+    num_low = len(positions) - num_high
+    means = (low_sum / max(num_low, 1), high_sum / num_high)
+    low_level, high_level = scale_levels(means, (num_low, num_high), energy)
+    return (border, low_level, high_level) if 0 < low_level < high_level else (0.0, 0, high_level)
 
 
 @kernel
-def _write_block(values: Float32s, positions: Int32s, shift: int, data: _Bytes, squares: Squares) -> None:
+def _write_block(
+    values: Float32s, positions: Int32s, levels: _Levels, shift: int, data: _Bytes, squares: Squares
+) -> None:
     """Encode a block's values at ``positions`` into ``data``, and add the encoded numbers' squares to ``squares``.
 
     The block has two levels (magnitudes), then a bitmap with the high bits of the positions, then a field of
     ``shift + 2`` bits for each entry. The encoded numbers are subtracted from ``values``, which leaves the residual.
     """
-    if not len(positions):
-        return
-
-    border, low_level, high_level = _find_levels(values, positions)
+    border, low_level, high_level = levels
     data[0] = low_level & 255
     data[1] = low_level >> 8
     data[2] = high_level & 255

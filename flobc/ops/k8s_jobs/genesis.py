@@ -33,6 +33,7 @@ from flobc.ops.k8s_jobs.data_division import divide_data
 from flobc.ops.k8s_jobs.release_values import FIXED, ReleaseValues, read_release_values
 from flobc.ops.k8s_jobs.upgrade_check import require_supported
 from flobc.ops.release_data import DIVISION, Division, read_division
+from flobc.preparation.resolve import describe_codec
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
@@ -136,7 +137,9 @@ def _create(client: NamespaceClient, options: Sequence[str], values: ReleaseValu
     create_chain(root, [*options, *first_options, *operator_option, *name_options])
 
     genesis = load_genesis(root)
-    division_settings = _choose_division_settings(values, load_settings(root, genesis.params))
+    settings = load_settings(root, genesis.params)
+    print(f"the codec is {describe_codec(settings)}")
+    division_settings = _choose_division_settings(values, settings)
     division = divide_data(genesis, values, division_settings, None)
     entries = _read_entries(root)
 

@@ -72,6 +72,7 @@ from flobc.ops.local.redis import start_redis
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain, state_budget
 from flobc.preparation.member_names import NO_NAMES, GivenNames
+from flobc.preparation.resolve import note_codec_reason
 from flobc.preparation.run_sites import list_sites, name_sites
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import validate_admission
@@ -158,6 +159,7 @@ def create_system(
     FileModels(root / "initial").put(prepared.genesis.initial_model, prepared.initial_model)
     for index in range(ledgers):
         (root / "nodes" / f"ledger-{index}").mkdir(parents=True, exist_ok=True)
+    settings = note_codec_reason(settings, prepared.settings)
     save_genesis_and_settings(root, settings, state_budget(prepared.genesis, settings.dp_epsilon))
     mark_own(root)
 

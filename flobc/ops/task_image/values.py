@@ -13,7 +13,7 @@ from typing import Any
 from flobc.chain.model_history import choose_interval
 from flobc.numerics.codecs.registry import get_codec
 from flobc.ops.task_image.trial import Measurement
-from flobc.preparation.resolve import choose_codec
+from flobc.preparation.codec_choice import choose_codec
 from flobc.protocol.params import ChainParams
 
 MIB = 1 << 20
@@ -40,7 +40,7 @@ def build_values(task: str, image: str, measured: Measurement, trainers: int) ->
     """
     model_bytes = 4 * measured.parameters  # a parameter is a float32
     params = replace(ChainParams(), codec=measured.codec)
-    params = choose_codec(params, measured.parameters, is_sgd=False)  # assume the larger updates
+    params = choose_codec(params, measured.parameters).params  # assume the larger updates
     update_bytes = get_codec(params.codec, params.density_shift).count_bytes(measured.parameters)
     steps_bytes = 2 * choose_interval(model_bytes // max(update_bytes, 1)) * update_bytes
 

@@ -67,7 +67,7 @@ def count_trained_bytes(params: ChainParams, trained: int) -> int:
     if params.codec == "sparse":
         return 2 * trained >> params.density_shift
     # With signs, up to a sixteenth of the coordinates take two bytes (AGG-35).
-    return trained // 3 if params.codec == "sign" else 4 * trained
+    return trained // 2 if params.codec == "sign" else 4 * trained
 
 
 def is_well_formed(state: ChainState, header: UpdateHeader) -> bool:

@@ -53,7 +53,7 @@ from flobc.node.mapped_vectors import move_to_file
 from flobc.preparation.data_shards import Shards, build_shards, find_source, list_data_notes
 from flobc.preparation.genesis_builder import PreparedChain, derive_identities, prepare_chain, validate_same_model
 from flobc.preparation.member_names import order_by_site
-from flobc.preparation.resolve import describe_settings, end_at, fit_training
+from flobc.preparation.resolve import describe_settings, end_at, fit_training, note_codec_reason
 from flobc.preparation.run_sites import list_sites
 from flobc.preparation.stored_encoding import record_data, restore_encoding
 from flobc.protocol.best_model import get_monitored
@@ -324,7 +324,8 @@ def _run(request: RunRequest, observer: Observer, callbacks: Sequence[Callback])
 
         # If the run was ended early on purpose, store its real number of rounds, so that it counts as finished.
         if root is not None and engine.state.height < settings.rounds:
-            save_settings(root, end_at(fit_training(settings, task), engine.state.height))
+            stored_settings = note_codec_reason(fit_training(settings, task), prepared.settings)
+            save_settings(root, end_at(stored_settings, engine.state.height))
         tracker_facts["head"] = engine.state.head_digest.hex()
 
         result = build_result()
@@ -595,6 +596,7 @@ def open_stores(
         return
 
     settings = fit_training(settings, prepared.task)  # store the learning rate that is really used
+    settings = note_codec_reason(settings, prepared.settings)
     root.mkdir(parents=True, exist_ok=True)
     with lock_directory(root):
         if scenario is not None or not is_run_directory(root):

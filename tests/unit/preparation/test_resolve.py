@@ -350,7 +350,8 @@ def test_a_run_prints_each_value_with_its_source_and_does_not_train(ways: WaysIn
     line = ("run", "--dir", tmp_path / "run", "--show-settings", "--json", *write_options(SMALL | {"dp_epsilon": 2}))
     rows = json.loads(ways.call(*line))["settings"]
     assert not (tmp_path / "run").exists()
-    assert {"parameter": "codec", "value": "int16", "source": "follows from the model"} in rows
+    source = "follows from the model: updates of less than a megabyte need no compression"
+    assert {"parameter": "codec", "value": "int16", "source": source} in rows
     assert {"parameter": "dp_epsilon", "value": "2", "source": "given"} in rows
     assert not {"batch_size", "majority_ratio", "max_joins"} & {row["parameter"] for row in rows}
     assert flobc.run(dp_epsilon=2, **SMALL).settings == rows

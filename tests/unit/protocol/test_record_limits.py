@@ -62,7 +62,7 @@ def start(scheme="ssp", **changes) -> Chain:
     ("changes", "trained_bytes"),
     [
         ({"codec": "float32"}, 4000),
-        ({"codec": "sign"}, 333),
+        ({"codec": "sign"}, 500),
         ({"codec": "sparse", "density_shift": 3}, 250),
         ({"codec": "sparse", "density_shift": 5}, 62),
         ({"codec": "int16", "payloads": "encrypted"}, 4000),

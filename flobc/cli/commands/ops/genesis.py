@@ -7,7 +7,7 @@ from pathlib import Path
 
 from flobc.chain.influence_bounds import describe_influence
 from flobc.chain.liar_tolerance import describe_liar_tolerance
-from flobc.chain.run_directory import load_genesis
+from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.click_extensions import command, option
 from flobc.cli.output import Console
 from flobc.cli.run_options import (
@@ -27,7 +27,7 @@ from flobc.learning.task_api.common_examples import FILE_NAME
 from flobc.learning.task_api.task import Task
 from flobc.ops.local.system import create_system
 from flobc.preparation.member_names import GivenNames, validate_given_names
-from flobc.preparation.resolve import resolve, set_members
+from flobc.preparation.resolve import describe_codec, resolve, set_members
 from flobc.protocol.genesis import get_chain_id
 
 _MAX_KEY_BYTES = 4_096
@@ -103,7 +103,8 @@ def _write_chain(settings: ResolvedSettings, task: Task, root: Path, names: Give
     counts = {"trainers": settings.trainers, "validators": settings.validators}
     hint = (
         f"The chain's genesis is in {root}. The nodes' secret keys are in {root / 'nodes'}; keep a copy of them in a "
-        f"safe place. Influence on the model: {influence}. With these settings, {tolerance}."
+        f"safe place. Influence on the model: {influence}. With these settings, {tolerance}. "
+        f"Codec: {describe_codec(load_settings(root, new_genesis.params))}."
     )
     if has_common:
         hint += f" Each validator needs {root / FILE_NAME} beside its copy of the genesis."

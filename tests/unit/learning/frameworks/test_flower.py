@@ -461,7 +461,7 @@ def test_a_system_and_its_trainers_say_before_they_start_that_a_strategy_gets_no
 def test_an_app_gets_exact_updates_unless_an_option_asks_for_compression(
     given: dict, codec: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("flobc.preparation.resolve.COMPRESS_FROM", 2)
+    monkeypatch.setattr("flobc.preparation.codec_choice.COMPRESS_FROM", 2)
     assert (
         prepare_chain(resolve_keywords(**{"task": ADAPTIVE, **given}), get_task(ADAPTIVE)).genesis.params.codec == codec
     )

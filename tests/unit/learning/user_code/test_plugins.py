@@ -26,7 +26,8 @@ from flobc.node.plugin_calls import PluginAggregator, PluginRound, aggregate_by_
 from flobc.numerics.aggregation.rules import apply_rule
 from flobc.numerics.flat_vectors import Layout
 from flobc.numerics.shares import CLIPPED_MEAN, RuleSpec, Shares, are_shares_possible
-from flobc.preparation.resolve import change_params, choose_codec
+from flobc.preparation.codec_choice import choose_codec
+from flobc.preparation.resolve import change_params
 from flobc.protocol import plugin_rules
 from flobc.protocol.blocks import Closing
 from flobc.protocol.context import Context, Update
@@ -384,7 +385,7 @@ def test_a_plan_pins_a_rule_and_requires_its_code() -> None:
 
 def test_auto_gives_a_plugin_dense_updates() -> None:
     params = ChainParams(aggregation=AggregationParams(rule=pin_rule("mine:lowest")), codec=AUTO)
-    assert choose_codec(params, 11_000_000, is_sgd=True).codec == "int16"
+    assert choose_codec(params, 11_000_000).params.codec == "int16"
 
 
 def test_an_edited_rule_is_imported_again() -> None:
