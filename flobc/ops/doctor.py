@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 from typing import Literal
@@ -82,6 +83,7 @@ from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, COMMON_EXAMPLES_WAR
 from flobc.runtime.participation_monitor import compute_quiet_span
 from flobc.runtime.settings import find_kafka, find_redis, find_tls
 from flobc.study_proof.chain_study import build_annotations, read_study
+from flobc.study_proof.proof import StartedStudy
 from flobc.study_proof.stored_study import read_annotations
 from flobc.text.formatting import show_count
 from flobc.version import __version__
@@ -431,6 +433,12 @@ def check_progress(
         age = f"block {height} was sealed {age_s:.0f} s ago"
     else:
         age = f"no block was sealed for at least {age_s:.0f} s"
+    if age_s <= limit_s and not height and len(records) >= NEWEST_RECORDS:  # they would hide a stall of any length
+        message = (
+            f"not checked, because the log's newest {len(records)} records have no block and cover only {age_s:.0f} s. "
+            "If this repeats, see `flobc docs TopicFlooded`."
+        )
+        return CheckResult("warning", "progress", message)
     if age_s <= limit_s:
         return CheckResult("ok", "progress", age)
 
@@ -674,8 +682,7 @@ def check_participation(
             state = read_certified_state(genesis, client)
             annotations = NO_ANNOTATIONS if root is None else find_annotations(root)
             annotations = replace(annotations, names=get_names(genesis, state.core))
-            if (proof := client.get_study()) is not None:
-                study = read_study(proof, genesis, ",".join(addresses))
+            if (study := fetch_study(client, genesis)) is not None:
                 annotations = build_annotations(study)
                 consents = f"{study.proposed.proposal.name}: {', '.join(study.consents)} consented"
                 yield CheckResult("ok", "study", consents)
@@ -689,6 +696,19 @@ def check_participation(
             yield from check_convergence(watch, root, annotations)
         except FlobcError as error:
             yield CheckResult("problem", "participation", str(error))
+
+
+def fetch_study(ledger: LedgerPeer, genesis: Genesis) -> StartedStudy | None:
+    """Return the chain's study, or None. Of several ledgers, one that makes up a study is skipped (CHAIN-58).
+
+    Raises:
+        DataError: If all ledgers have an invalid proof.
+        TransientError: If none answers.
+    """
+    read = partial(read_study, genesis=genesis, source="the ledgers")
+    ledger.pin_genesis(genesis)
+    proof = ledger.get_study(read)
+    return None if proof is None else read(proof)
 
 
 def check_plans(state: ChainState) -> Iterator[CheckResult]:
@@ -831,8 +851,11 @@ def _describe_activity(role: str, active: int, count: int, what: str, missed: Se
     message = f"{active} of {count} {what}"
     if not missed:
         return CheckResult("ok", f"active {role}", message)
-    names = ", ".join(missed[:MAX_NAMED]) + (", ..." if len(missed) > MAX_NAMED else "")
-    return CheckResult("warning", f"active {role}", f"{message}; see the logs of {names}.")
+    return CheckResult("warning", f"active {role}", f"{message}; see the logs of {_show_names(missed)}.")
+
+
+def _show_names(names: Sequence[str]) -> str:
+    return ", ".join(names[:MAX_NAMED]) + (", ..." if len(names) > MAX_NAMED else "")
 
 
 @dataclass(frozen=True)
@@ -863,7 +886,7 @@ def check_open_round(target: DoctorTarget, genesis: Genesis) -> Iterator[CheckRe
     try:
         with closing(LedgerClient(target.ledgers, find_tls(), _TIMEOUTS)) as client:
             state = read_certified_state(genesis, client)
-            is_study = client.get_study() is not None
+            is_study = fetch_study(client, genesis) is not None
     except FlobcError:
         return
 
@@ -887,8 +910,8 @@ def check_attendance(state: ChainState, target: DoctorTarget, *, is_study: bool 
         return _check_spare_trainers(state)
 
     message = (
-        f"{stalled_round.describe()}. Start those that do not run. If a trainer has published its update, Kafka "
-        "withholds it; see `flobc docs ChainStalled`."
+        f"{stalled_round.describe()}. Start those that do not run. If one has published its update, Kafka has "
+        "lost or withholds it; see `flobc docs ChainStalled`."
     )
     if stalled_round.option is None or is_study:  # no plan can change a study's params
         return CheckResult("warning", ATTENDANCE, message)
@@ -908,7 +931,7 @@ def _check_spare_trainers(state: ChainState) -> CheckResult:
     if not silent_names or not num_needed or len(due_trainers) - len(silent_names) > num_needed:
         return CheckResult("ok", ATTENDANCE, message)
 
-    names = ", ".join(silent_names[:MAX_NAMED]) + (", ..." if len(silent_names) > MAX_NAMED else "")
+    names = _show_names(silent_names)
     return CheckResult("warning", ATTENDANCE, f"{message}, so one more silent trainer stalls the chain; start {names}.")
 
 
@@ -953,8 +976,8 @@ def find_rounds(target: DoctorTarget) -> int | None:
     """Return the rounds of the study that the ledgers serve, or None. Other checks report ledgers that fail."""
     if target.ledgers and target.genesis is not None:
         with closing(LedgerClient(target.ledgers, find_tls(), _TIMEOUTS)) as ledger, suppress(FlobcError):
-            if (proof := ledger.get_study()) is not None:
-                return read_study(proof, target.genesis, "the ledgers").proposed.proposal.rounds
+            if (study := fetch_study(ledger, target.genesis)) is not None:
+                return study.proposed.proposal.rounds
     return None
 
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from flobc.adapters.kafka import read_newest
+from flobc.errors import DataError
 from flobc.ports.topics import get_topic_names
+from flobc.protocol.certificates import list_all_validators
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
-from flobc.protocol.messages import Seal, Timeout, read_record
+from flobc.protocol.messages import Seal, Timeout, read_signed
 from flobc.runtime.settings import find_kafka
 
 _WINDOWS = (200, 5_000)
@@ -21,6 +23,7 @@ def read_open_round(kafka: str, certified_state: ChainState) -> ChainState:
 
     Raises:
         TransientError: If Kafka does not answer.
+        DataError: If the round is too long to read.
         UsageError: If the log needs a plug-in that is not allowed here.
     """
     settings = dataclasses.replace(find_kafka(kafka, "doctor"), connect_timeout_s=5, request_timeout_s=5)
@@ -35,25 +38,35 @@ def follow_open_round(certified_state: ChainState, read_last: Callable[[int], Se
     describe the round: its position in the log may be wrong.
 
     Args:
-        certified_state: The state of the newest block. It is returned if the round is in time, or too long to read.
+        certified_state: The state of the newest block. It is returned if the round is in time.
         read_last: Returns at most this many of the log's newest records, oldest first.
 
     Raises:
+        DataError: If the round began before the records that are read, as under a flood.
         UsageError: If the log needs a plug-in that is not allowed here.
     """
     height = certified_state.height
+    validators = list_all_validators(certified_state.genesis, certified_state.reconfigurations)
+
+    def read_heights(records: Sequence[bytes], kind: type[Seal | Timeout]) -> Iterator[int]:
+        messages = (read_signed(record, kind, certified_state.chain, validators) for record in records)
+        return (message.height for message in messages if message is not None)
+
     for count in _WINDOWS:
         records = read_last(count)
-        messages = list(map(read_record, records))
 
         # Votes for the open round can precede the newest block's seals, but not those of the block before.
-        has_whole_round = len(records) < count or any(isinstance(one, Seal) and one.height < height for one in messages)
+        has_whole_round = len(records) < count or any(sealed < height for sealed in read_heights(records, Seal))
         if not has_whole_round:
             continue
 
         state = certified_state
-        if any(isinstance(one, Timeout) and one.height > height for one in messages):
+        if any(expired > height for expired in read_heights(records, Timeout)):
             for step in fold_log(state, records):
                 state = step.after
         return state
-    return certified_state
+
+    raise DataError(
+        f"Round {height + 1} began before the log's newest {_WINDOWS[-1]:,} records. The validators' logs say if it "
+        "lacks trainers, or if the log is flooded."
+    )

@@ -23,7 +23,7 @@ from flobc.chain.block_checks import read_certified_state
 from flobc.chain.readers.remote_ledgers import LedgerReader
 from flobc.errors import DataError, TransientError, VerificationError
 from flobc.node.light_follower import LightFollower
-from flobc.ops.doctor import check_health_issues
+from flobc.ops.doctor import check_health_issues, fetch_study
 from flobc.ports.telemetry import Meter, PeerFault, PeerReports
 from flobc.protocol.blocks import Block
 from flobc.protocol.messages import compute_update_id
@@ -276,6 +276,12 @@ def test_a_study_is_neither_replaced_nor_hidden(ledgers: Ledgers, lie: bytes | N
     addresses = (ledgers.serve(study=lie), ledgers.serve(study=b"true"))
     with closing(LedgerReader(addresses, ledger=LedgerClient(addresses, timeouts=PATIENT))) as reader:
         assert reader.choose_study_proof(check) == reader.study_proof == b"true"
+
+
+def test_the_doctor_believes_no_made_up_study(ledgers: Ledgers) -> None:
+    """For a study, it would not print the command that continues without lost trainers."""
+    client = ledgers.connect(ledgers.serve(study=b"made up"), ledgers.serve(), timeouts=PATIENT)
+    assert fetch_study(client, CHAIN.genesis) is None
 
 
 def test_a_model_that_stalls_halfway_comes_from_the_other_ledger(ledgers: Ledgers) -> None:

@@ -13,13 +13,14 @@ from flobc.analysis.absences import compute_attendance
 from flobc.chain.trainer_rounds import describe_trainer_rounds, list_trainer_rounds
 from flobc.cli.main import main
 from flobc.config.parameters import read_values
+from flobc.errors import DataError
 from flobc.ops.doctor import DoctorTarget, check_attendance
 from flobc.ops.open_round import follow_open_round
 from flobc.ops.release_doctor import name_release
 from flobc.preparation.resolve import change_params
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import fold_log
-from flobc.protocol.messages import Status
+from flobc.protocol.messages import Seal, Status, encode_record
 from flobc.research.simulation import runner
 from flobc.research.simulation.engine import ChainStoppedError
 from flobc.runtime.chain_metrics import ChainMetrics
@@ -60,6 +61,19 @@ def test_the_doctor_names_the_missing_trainers_and_its_share_continues_the_chain
     chain.confirm(chain.build_plan(min_attendance_ppm=params.sync.min_attendance_ppm))
     chain.commit(chain.state.head.header.model)
     assert len(chain.play_round(0, 1).accepted) == 2
+
+
+def test_a_flood_with_a_forged_seal_does_not_pass_for_a_round_in_time():
+    chain = Chain(1, 6, build_params("bsp"))
+    chain.play_round()
+    chain.play_round()
+    certified_state = chain.state
+    stall(chain, 0, 1)
+
+    forged_seal = encode_record(Seal(certified_state.chain, certified_state.validators[0], 1, bytes(32)))
+    log = [*chain.log, *[b"junk"] * 5_000, forged_seal]
+    with pytest.raises(DataError, match="Round 3 began before"):
+        follow_open_round(certified_state, lambda count: log[-count:])
 
 
 def test_the_doctor_warns_when_no_trainer_is_left_to_spare():

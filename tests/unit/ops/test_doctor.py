@@ -17,6 +17,7 @@ from flobc.cli.main import main
 from flobc.errors import TransientError
 from flobc.ops.doctor import (
     LAG,
+    NEWEST_RECORDS,
     CheckResult,
     check_clock,
     check_copies,
@@ -208,6 +209,11 @@ def test_a_chain_that_stands_still_is_a_problem_unless_it_is_finished(
     last_seal = next(value for value in reversed(chain.log) if isinstance(read_record(value), Seal))
     records = [*((1_000.0, value) for value in chain.log), (now_s, last_seal), (now_s, b"anything else")]
     assert check_progress(LightClient(chain.genesis), records, now_s, rounds).level == level
+
+
+def test_a_flood_does_not_pass_for_progress() -> None:
+    result = check_progress(LightClient(Chain().genesis), [(1_000.0, b"junk")] * NEWEST_RECORDS, 1_001.0, None)
+    assert (result.level, "not checked" in result.message) == ("warning", True)
 
 
 def test_seals_without_a_quorum_or_of_another_chain_are_no_progress() -> None:
