@@ -135,9 +135,13 @@ class Board:
         """Return whether the board has decoded and ignored a record, and will not decode it again."""
         return bool(self.refusals.get(record.site, {}).get(record.digest))
 
-    def is_muted(self, site: bytes) -> bool:
-        """Return whether a member's invalid records have used up their quota, so that its costly ones are dropped."""
-        return sum(self.refusals.get(site, {}).values()) >= QUOTA_BYTES
+    def is_muted(self, site: bytes, kind: str = Proposal.__name__) -> bool:
+        """Return whether a member's invalid records have used up their quota, so that those of a kind are dropped.
+
+        Changes have a second quota, because only a change ends this, and it may need this member's approval.
+        """
+        num_quotas = 2 if kind == Change.__name__ else 1
+        return kind in _COSTLY_KINDS and sum(self.refusals.get(site, {}).values()) >= num_quotas * QUOTA_BYTES
 
     def get_name(self, site: bytes) -> str:
         """Return the name of a present or former member."""
@@ -231,7 +235,7 @@ def _require_expected(board: Board, record: BoardRecord) -> None:
 
     Such a record may be valid later, so it costs its signer nothing.
     """
-    if record.kind in _COSTLY_KINDS and board.is_muted(record.site):
+    if board.is_muted(record.site, record.kind):
         name = board.get_name(record.site)
         raise _QuotaError(f"{name} has signed too many invalid records; see `flobc docs sites quota`")
     if record.kind in (Proposal.__name__, Report.__name__):
@@ -277,7 +281,7 @@ def _update_quota(board: Board, record: BoardRecord) -> Board:
         return board
 
     study_charges = [charge for charge in board.charges if charge.study == record.study]
-    if not study_charges:
+    if not study_charges or not board.federation.newest.find_card(record.site):  # it may be the proposer's former key
         return board
     proposer = study_charges[0].site
     if record.site == proposer:
@@ -428,9 +432,6 @@ def _validate_origin(proposal: Proposal, earlier: BoardStudy | None) -> None:
         earlier is not None
         and earlier.started is not None
         and earlier.proposed.proposal.rounds
-        # More than half of min_sites must have reported, or the first site to report could pass off any weights as
-        # the study's model.
-        and 2 * len(earlier.reports) > earlier.proposed.proposal.min_sites
         and find_reported_model(earlier.started, earlier.reports, earlier.statuses) == proposal.start_digest
         and earlier.proposed.proposal.genesis.model == proposal.genesis.model,
         "the sites of the earlier study have not reported this model",

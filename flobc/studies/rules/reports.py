@@ -119,7 +119,9 @@ def find_reported_model(
     a model, but cannot give it another one (STUDY-31).
     """
     departed_sites = {name for name, status in statuses.items() if status.state not in ("running", "finished")}
-    num_sites = len(study.consents.keys() - (departed_sites - reports.keys()))
+    num_remaining = len(study.consents.keys() - (departed_sites - reports.keys()))
+    # A proposer's Stop makes all others leave, after which its own report would be the majority.
+    num_sites = max(num_remaining, study.proposed.proposal.min_sites)
 
     counts = Counter(report.model for report in reports.values())
     return next((model for model, count in counts.items() if 2 * count > num_sites), None)

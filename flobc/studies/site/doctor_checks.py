@@ -59,7 +59,7 @@ def _describe_signers(overview: Overview) -> str:
     signers = [
         f"{name} ({count}{' or more' if count >= MAX_REFUSALS else ''})" for name, count in overview.ignored_by.items()
     ]
-    sentence = f" Different ones are signed by {', '.join(signers)}." if signers else ""
+    sentence = f" Without copies, they are signed by {', '.join(signers)}." if signers else ""
     if sum(overview.ignored.values()) >= sum(overview.ignored_by.values()) + MAX_REFUSALS:
         sentence += " Kafka's operator sees in its quota metrics which user writes so many."
     return sentence

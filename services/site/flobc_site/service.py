@@ -861,11 +861,12 @@ class SiteService:
 
 
 def _list_misconduct(state: SiteState, board: Board) -> Iterator[str]:
-    """Yield a sentence for each member that floods the board, and for each running study with two Starts."""
+    """Yield a sentence for each member whose records the board drops, and for each running study with two Starts."""
     for key in filter(board.is_muted, board.refusals):
         yield (
-            f"{board.get_name(key)} has flooded the board with invalid records, so its proposals, starts and reports "
-            "are dropped until the members change; remove it or renew any card with: flobc federation change"
+            f"The board has too many invalid records that {board.get_name(key)} has signed, so it drops that member's "
+            "proposals, starts and reports. Another client may have copied old ones; to end this, renew any card or "
+            "remove the member with: flobc federation change"
         )
 
     for participation in state.participations:

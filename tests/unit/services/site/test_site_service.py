@@ -568,6 +568,6 @@ def test_a_member_that_floods_the_board_is_named(asking, monkeypatch):
     asking.settle()
 
     findings = " ".join(message for _, message in list_findings(asking["south"]))
-    assert "west has flooded the board" in findings
+    assert "too many invalid records that west has signed" in findings
     assert "signed by west (3)" in findings
     assert add_up(scrape(asking["south"].metrics), "flobc_site_ignored_signed_records", member="west") == 3

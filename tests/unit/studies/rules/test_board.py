@@ -23,7 +23,7 @@ from flobc.study_proof.federation import (
     build_next_version,
     validate_federation,
 )
-from flobc.study_proof.records import MAX_RECORD_BYTES, Status, Stop, sign_record
+from flobc.study_proof.records import MAX_RECORD_BYTES, Report, Status, Stop, sign_record
 from tests.support.studies import (
     CARDS,
     CODE,
@@ -183,6 +183,19 @@ def test_stopped_proposals_use_up_only_their_own_members_quota_until_the_next_ve
     for name in NAMES[:3]:
         sites.publish(sign(name, approve_version(KEYS[name], version)))
     assert not sites.board.charges
+
+
+def test_a_former_key_frees_no_quota():
+    """STUDY-7. A member that has replaced its card still has its former key."""
+    sites = Sites()
+    version = build_next_version(FEDERATION.first, remove=["west"])
+    for name in NAMES:
+        sites.board = apply_record(sites.board, encode(sign(name, approve_version(KEYS[name], version))))
+    later = sign("north", build_proposal("later", genesis=replace(GENESIS, version=GENESIS.version + 1)))
+    sites.publish(later)
+
+    report = Report(later.digest, None, "", False, False, False, 0, "", "")
+    assert apply_record(sites.board, encode(sign("west", report))).charges == sites.board.charges != ()
 
 
 def test_no_other_record_makes_the_board_grow_without_end():

@@ -130,6 +130,13 @@ def test_sites_that_have_signed_a_leave_do_not_count(study):
     assert study.read(*reports, sign("west", Status(study.open.proposed.id, "failed"))).reported_model == MODEL
 
 
+def test_a_proposer_that_stops_its_study_does_not_report_the_model_alone(study):
+    """STUDY-31. Honest sites answer a Stop with a withdrawal."""
+    withdrawal = Status(study.open.proposed.id, "withdrawn")
+    withdrawals = [sign(name, withdrawal) for name in NAMES if name != "north"]
+    assert study.read(sign("north", report(study.running, FALSE_MODEL)), *withdrawals).reported_model is None
+
+
 @pytest.fixture
 def decoded(monkeypatch):
     """The records whose bodies the board has read."""
@@ -146,14 +153,14 @@ def build_invalid(seed):
 
 
 def test_a_members_invalid_records_cost_one_quota_in_each_version(decoded):
-    """STUDY-32."""
+    """STUDY-32. The change that ends this can need the member's own approval."""
     board = replay(build_board(FEDERATION), *map(build_invalid, range(MAX_REFUSALS + 50)))
     assert len(decoded) == len(board.refusals[KEYS["west"].public_key]) == MAX_REFUSALS
     assert "west has signed too many invalid records" in board.last_problem
     assert replay(board, sign("north", build_proposal())).last_problem is None
 
     version = build_next_version(FEDERATION.first, add=[CARDS["stranger"]])
-    board = replay(board, *(sign(name, approve_version(KEYS[name], version)) for name in NAMES[:3]))
+    board = replay(board, *(sign(name, approve_version(KEYS[name], version)) for name in ("west", "north", "south")))
     assert not board.is_muted(KEYS["west"].public_key)
 
 
