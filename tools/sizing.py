@@ -272,7 +272,8 @@ The table assumes:
 For trainers and for validators, add the memory and disk for their data, and the memory for training.
 The latter depends on the model's
 activations and the batch size. With another scheme than `bsp`, validators also keep late updates. An explorer needs
-160 MiB of memory, and a few hundred bytes of disk per update.
+160 MiB of memory, and a few hundred bytes of disk per update. Slow or hostile gRPC clients can make a ledger or
+validator hold 1.5 GiB more, so set its memory limit that much higher.
 
 ## What to scale
 

@@ -14,8 +14,8 @@ validators:
 ledgers:
   replicas: 2
   resources:
-    requests: {cpu: 250m, memory: 1Gi}
-    limits: {memory: 1Gi}
+    requests: {cpu: 250m, memory: 2Gi}
+    limits: {memory: 2Gi}
 explorer:
   resources:
     requests: {memory: 512Mi}

@@ -259,9 +259,10 @@ ledgers:
     # The annotations of the Service.
     annotations: {}
   # Resource requests and limits of a pod, and of the others with this image: `helm test`, and the Job for `scaling`.
+  # Clients that read slowly can make a ledger hold 1.5 GiB more than it usually needs.
   resources:
     requests: {cpu: 50m, memory: 192Mi}
-    limits: {memory: 512Mi}
+    limits: {memory: 2Gi}
   # Additional environment variables, as in a container.
   extraEnv: []
   # Additional volumes, as in a pod.

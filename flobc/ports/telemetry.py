@@ -59,8 +59,8 @@ class PeerReports:
     def on_server_left(self, address: str, fault: PeerFault) -> None:
         """Note that a client has left the server at ``address`` for another one."""
 
-    def on_client_limited(self, client: str) -> None:
-        """Note that a full server has ended a call of the ``client`` that had the most (CHAIN-59)."""
+    def on_overload(self, client: str) -> None:
+        """Note that a server is overloaded, and that this ``client`` has the largest share of it (CHAIN-59)."""
 
 
 NO_PEER_REPORTS = PeerReports()

@@ -18,7 +18,7 @@ FILE_NAME = "connection-warnings"
 """Name of a file in a service's data directory. It lists the warnings for ``flobc doctor``, one a line."""
 RENEW_DAYS = 14
 """The limit of the alert CertificateExpiresSoon. By default, cert-manager has tried to renew for 16 days by then."""
-THROTTLED_S = 600
+WARNING_S = 600
 """How long a pause or a faulty peer is reported. Rounds, and so bursts of records, can be minutes apart."""
 _DAY_S = 86_400
 
@@ -101,20 +101,20 @@ class ConnectionMonitor(PeerReports):
         if fault not in ("missing", "unreachable"):  # ``flobc doctor`` finds an unreachable server itself
             self._peer_warnings_s[f"{describe_peer_fault(address, fault)} Tell its operator."] = self._clock()
 
-    def on_client_limited(self, client: str) -> None:
+    def on_overload(self, client: str) -> None:
         """Warn of a client that fills this service's gRPC server."""
-        sentence = f"The client {client} has the largest share of this full server, so some of its calls were ended."
+        sentence = f"The client {client} has the largest share of this overloaded server, so calls may fail."
         self._peer_warnings_s[f"{sentence} If it is honest, add a server; otherwise block it."] = self._clock()
 
     def list_warnings(self) -> list[str]:
         """Return the present warnings, and set the metric. The files are read again, because they may be renewed."""
         now_s = self._clock()
         warnings = []
-        if now_s < self._throttled_s + THROTTLED_S:
+        if now_s < self._throttled_s + WARNING_S:
             warnings.append(describe_throttling())
 
         for warning, at_s in self._peer_warnings_s.copy().items():
-            if now_s < at_s + THROTTLED_S:
+            if now_s < at_s + WARNING_S:
                 warnings.append(warning)
             else:
                 del self._peer_warnings_s[warning]

@@ -554,7 +554,7 @@ spec:
             drop: [ALL]
           readOnlyRootFilesystem: true
         resources:
-          limits: {memory: 512Mi}
+          limits: {memory: 2Gi}
           requests: {cpu: 50m, memory: 192Mi}
         volumeMounts:
         - {name: chain, mountPath: /chain, readOnly: true}

@@ -95,13 +95,26 @@ def test_a_stranger_with_all_calls_loses_one_to_a_member_and_is_named(
     assert "The client at 127.0.0.1 has the largest share" in warning
 
 
+def test_a_client_with_many_short_calls_is_named(stack: ExitStack, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flobc.adapters.grpc.servers.FLOOD_CALLS", 3)
+    monkeypatch.setattr("flobc.adapters.grpc.fair_shares.RATE_WINDOW_S", NEVER_S)
+    monitor = ConnectionMonitor(Meter(), {})
+    channel, member = serve(stack, reports=monitor)
+    for _ in range(2):
+        LedgerStub(channel).GetHead(ledger_pb2.GetHeadRequest())
+    assert monitor.list_warnings() == []
+
+    member.get_head()  # on another connection of the same host
+    assert "The client at 127.0.0.1 has the largest share" in monitor.list_warnings()[0]
+
+
 def test_a_stranger_that_reads_nothing_holds_bounded_memory(stack: ExitStack, monkeypatch: pytest.MonkeyPatch) -> None:
     size_bytes = 8 << 20
     monkeypatch.setattr("flobc.adapters.grpc.servers.MAX_HELD_BYTES", 2 * size_bytes)
     meter = OpenCalls()
     limited = threading.Event()
     reports = PeerReports()
-    reports.on_client_limited = lambda _: limited.set()  # type: ignore[method-assign]
+    reports.on_overload = lambda _: limited.set()  # type: ignore[method-assign]
     channel, member = serve(stack, {digest("large"): bytes(size_bytes)}, meter=meter, reports=reports)
 
     calls = [LedgerStub(channel).GetState(ledger_pb2.GetStateRequest(digest=digest("large"))) for _ in range(6)]

@@ -31,6 +31,9 @@ MAX_HELD_BYTES = 1 << 30
 """Limit for the answers and messages that single calls hold. This is four of the largest blocks or states."""
 MAX_UNREAD_CALLS = 128
 """Limit for the ended calls that one certificate at one host leaves unread. This is the most that a connection has."""
+RATE_WINDOW_S = 10.0
+FLOOD_CALLS = 5_000
+"""A client with this many calls in ``RATE_WINDOW_S`` is named. A server can answer only a few times as many."""
 STORE_THREADS = 8
 """Number of threads that read from stores. If a store does not respond, it blocks only these threads."""
 
@@ -41,6 +44,11 @@ class Client(NamedTuple):
     certificate: str
     host: str
     port: str
+
+    @property
+    def origin(self) -> tuple[str, str]:
+        """The certificate and the host, which a new connection does not change."""
+        return self.certificate, self.host
 
     def __str__(self) -> str:
         return f"{self.certificate} at {self.host}" if self.certificate else f"at {self.host}"
@@ -58,12 +66,12 @@ class FairLimit:
 
     Args:
         capacity: The limit. The last call that is admitted may exceed it, so that large answers have a chance too.
-        on_limited: Called with each client that has lost a call.
+        on_overload: Called with each client that has lost a call.
     """
 
-    def __init__(self, capacity: int, on_limited: Callable[[Client], None]) -> None:
+    def __init__(self, capacity: int, on_overload: Callable[[Client], None]) -> None:
         self._capacity = capacity
-        self._on_limited = on_limited
+        self._on_overload = on_overload
         # A group is the beginning of a ``Client``. The empty one stands for all clients.
         self._loads: Counter[tuple[str, ...]] = Counter()
         self._subgroups: dict[tuple[str, ...], dict[tuple[str, ...], None]] = defaultdict(dict)
@@ -105,14 +113,14 @@ class FairLimit:
                     break
 
         if group == client[: len(group)]:
-            self._on_limited(client)
+            self._on_overload(client)
             raise ShareExceeded
 
         largest = Client(*group)
         scope = next(reversed(self._held[largest]))
         self._release(largest, scope)
         scope.reschedule(0)
-        self._on_limited(largest)
+        self._on_overload(largest)
 
     def _release(self, client: Client, scope: asyncio.Timeout) -> None:
         self._add_load(client, -self._held[client].pop(scope, 0))
@@ -135,31 +143,54 @@ class UnreadCalls:
 
     Args:
         capacity: With this many, a client gets no new call, because each one could leave another message behind.
-        on_limited: Called with each client whose call is refused.
+        on_overload: Called with each client whose call is refused.
     """
 
-    def __init__(self, capacity: int, on_limited: Callable[[Client], None]) -> None:
+    def __init__(self, capacity: int, on_overload: Callable[[Client], None]) -> None:
         self._capacity = capacity
-        self._on_limited = on_limited
+        self._on_overload = on_overload
         self._counts: Counter[tuple[str, str]] = Counter()
 
     def require_room(self, client: Client) -> None:
         """Raise ShareExceeded if a client has too many."""
-        if self._counts[client.certificate, client.host] >= self._capacity:
-            self._on_limited(client)
+        if self._counts[client.origin] >= self._capacity:
+            self._on_overload(client)
             raise ShareExceeded
 
     @contextlib.contextmanager
     def count(self, client: Client) -> Iterator[None]:
         """Context manager: count a call while the server waits to send its status."""
-        key = (client.certificate, client.host)
-        self._counts[key] += 1
+        self._counts[client.origin] += 1
         try:
             yield
         finally:
-            self._counts[key] -= 1
-            if not self._counts[key]:
-                del self._counts[key]
+            self._counts[client.origin] -= 1
+            if not self._counts[client.origin]:
+                del self._counts[client.origin]
+
+
+class CallRates:
+    """Names each certificate at a host that makes ``flood_calls`` within ``RATE_WINDOW_S``.
+
+    Short calls never add up to ``MAX_CALLS``. They fill gRPC's own queue before a server sees them, and gRPC then
+    cancels new calls of any client. No public option changes that, so the server can only say who does it.
+    """
+
+    def __init__(self, flood_calls: int, on_overload: Callable[[Client], None]) -> None:
+        self._flood_calls = flood_calls
+        self._on_overload = on_overload
+        self._counts: Counter[tuple[str, str]] = Counter()
+        self._window_end_s = 0.0
+
+    def note(self, client: Client, now_s: float) -> None:
+        """Count a new call."""
+        if now_s >= self._window_end_s:
+            self._counts.clear()
+            self._window_end_s = now_s + RATE_WINDOW_S
+
+        self._counts[client.origin] += 1
+        if self._counts[client.origin] >= self._flood_calls:
+            self._on_overload(client)
 
 
 class FairQueue:
@@ -233,11 +264,20 @@ def _remove_path(level: dict[Any, Any], path: tuple[Any, ...]) -> None:
 
 @dataclass(frozen=True)
 class Shares:
-    """What one server shares: ``calls``, ``memory`` in bytes, ``unread`` calls, and ``threads`` that read stores."""
+    """What each client takes of one server.
+
+    Attributes:
+        calls: The running calls.
+        memory: The bytes that they hold.
+        unread: The ended calls that still hold a message.
+        rates: The recent calls.
+        threads: The threads that read its stores.
+    """
 
     calls: FairLimit
     memory: FairLimit
     unread: UnreadCalls
+    rates: CallRates
     threads: FairQueue = field(default_factory=lambda: FairQueue(STORE_THREADS))
 
 

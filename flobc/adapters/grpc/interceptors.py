@@ -51,10 +51,12 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  #
 
     async def _serve(self, handler: Any, requests: AsyncIterator[bytes], context: grpc.aio.ServicerContext) -> None:
         """Answer a call within its client's share, or end it with the reason."""
+        client = _identify(context)
+        self._shares.rates.note(client, time.monotonic())
+
         # Otherwise the metadata goes with the first message, and gRPC can send no status if that one is given up.
         await context.send_initial_metadata(())
 
-        client = _identify(context)
         try:
             self._shares.unread.require_room(client)
             with serving(self._shares, client):

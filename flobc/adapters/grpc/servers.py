@@ -18,10 +18,12 @@ from grpc_reflection.v1alpha import reflection
 
 from flobc.adapters.grpc.connections import TlsFiles, TlsSettings
 from flobc.adapters.grpc.fair_shares import (
+    FLOOD_CALLS,
     MAX_CALLS,
     MAX_HELD_BYTES,
     MAX_UNREAD_CALLS,
     STORE_THREADS,
+    CallRates,
     Client,
     FairLimit,
     Shares,
@@ -127,9 +129,10 @@ class ServiceServer:
 
         # gRPC's own limit for calls is not set, because it would refuse the newest call, whoever has the others.
         shares = Shares(
-            calls=FairLimit(MAX_CALLS, self._report_limited),
-            memory=FairLimit(MAX_HELD_BYTES, self._report_limited),
-            unread=UnreadCalls(MAX_UNREAD_CALLS, self._report_limited),
+            calls=FairLimit(MAX_CALLS, self._report_overload),
+            memory=FairLimit(MAX_HELD_BYTES, self._report_overload),
+            unread=UnreadCalls(MAX_UNREAD_CALLS, self._report_overload),
+            rates=CallRates(FLOOD_CALLS, self._report_overload),
         )
         interceptors = (AdmissionInterceptor(shares), TelemetryInterceptor(self._service, self._meter, self._tracer))
         self._server = grpc.aio.server(interceptors=interceptors, options=SERVER_OPTIONS)
@@ -147,11 +150,11 @@ class ServiceServer:
         with contextlib.suppress(asyncio.CancelledError):
             await background_task
 
-    def _report_limited(self, client: Client) -> None:
+    def _report_overload(self, client: Client) -> None:
         if time.monotonic() >= self._next_report_s:
             self._next_report_s = time.monotonic() + _REPORT_AGAIN_S
-            logger.warning("This server is full, so it ends calls of the client %s, which has the most.", client)
-            self._reports.on_client_limited(str(client))
+            logger.warning("This server is overloaded, so calls may fail; the client %s has the largest share.", client)
+            self._reports.on_overload(str(client))
 
     def _add_all(self, server: grpc.aio.Server) -> None:
         self._add_to(server)

@@ -11,7 +11,7 @@ from flobc.adapters.prometheus import Metrics
 from flobc.ops.doctor import check_expiry, check_health_issues
 from flobc.runtime.connection_monitor import (
     FILE_NAME,
-    THROTTLED_S,
+    WARNING_S,
     ConnectionMonitor,
     list_certificate_files,
     read_expiries,
@@ -64,5 +64,5 @@ def test_throttling_is_reported_for_a_while() -> None:
     assert monitor.list_warnings() == []
     monitor.on_throttle(2.0)
     assert monitor.list_warnings()[0].startswith("Kafka throttles this service")
-    now_s = THROTTLED_S
+    now_s = WARNING_S
     assert monitor.list_warnings() == []
