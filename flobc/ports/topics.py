@@ -90,7 +90,8 @@ class Topic(ReadableTopic, Protocol):
         """Append a record. The call blocks while too many bytes wait for acknowledgement (backpressure).
 
         Args:
-            key: Selects the partition. Records with the same key keep their order.
+            key: Selects the partition. Records with the same key keep their order, up to the first one that fails. The
+                updates topic may also hold copies of them.
             value: The encoded record.
             traces: The ``traceparent`` values that readers get with it.
 

@@ -61,7 +61,7 @@ def closing() -> Iterator[ExitStack]:
 
 def open_topic(address: str, name: str, timeout_s: float, closing: ExitStack) -> KafkaTopic:
     settings = KafkaSettings(address, request_timeout_s=timeout_s, delivery_timeout_s=1.5 * timeout_s)
-    topic = keep_trying(lambda: KafkaTopic(settings, name))
+    topic = keep_trying(lambda: KafkaTopic(settings, name, is_lossy=True))
     closing.callback(topic.close, 1)
     return topic
 

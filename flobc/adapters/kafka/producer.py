@@ -25,6 +25,9 @@ from flobc.errors import FlobcError, TransientError
 
 _BATCH_BYTES = 900_000
 """Largest size of a batch of records. It has room for several payload chunks, and is below a broker's default limit."""
+_IDEMPOTENT = {"enable_idempotence": True}
+_PIPELINED = {"enable_idempotence": False, "max_in_flight_requests_per_connection": 64}
+"""This many full batches fill a gigabit link with a round trip of 0.4 s."""
 _GRACE_S = 2.0
 """The writer waits this much longer for a record than the library, because the library's errors are more precise."""
 _RETRY_DELAY_S = 1.0
@@ -41,13 +44,14 @@ _TOO_LARGE = (MessageSizeTooLargeError, RecordListTooLargeError)
 class _WaitingRecord:
     """A record that Kafka has not acknowledged yet."""
 
+    key: bytes
     size_bytes: int
     since_s: float
     until_s: float
 
 
 class RecordWriter:
-    """Sends records to a topic's partitions through one idempotent producer at a time.
+    """Sends records to a topic's partitions through one producer at a time.
 
     If a record fails, its producer is closed, and all other records that wait there fail too. Otherwise the producer
     might accept nothing more, or its retries might overtake records that the caller sends again. A separate thread
@@ -55,11 +59,21 @@ class RecordWriter:
 
     If a record is above the broker's size limit, the library reports this error for every waiting record. Only the
     largest of them fails permanently. The others fail with TransientError, so that the caller sends them again.
+
+    With idempotence, the library sends a partition's next batch only after the last one is acknowledged. This allows
+    90 Mbit/s at a round trip of 80 ms, on any link. Without it, many batches are on their way, but the library's retry
+    of one can repeat it, or put it behind later ones. A record that has overtaken one with its key therefore fails.
+
+    Args:
+        settings: How to connect, and how long to wait.
+        topic: The topic's name, with its prefix.
+        may_repeat: Whether readers ignore copies of a record, so that the writer needs no idempotence.
     """
 
-    def __init__(self, settings: KafkaSettings, topic: str) -> None:
+    def __init__(self, settings: KafkaSettings, topic: str, *, may_repeat: bool = False) -> None:
         self._settings = settings
         self._topic = topic
+        self._may_repeat = may_repeat
 
         self._sending = threading.Lock()  # held to open, use or close a producer; never by the library's thread
 
@@ -92,7 +106,7 @@ class RecordWriter:
         with self._reserve_turn(deadline_s):
             producer = self._open()
             overhead_bytes = RECORD_OVERHEAD_BYTES * (1 + len(headers))
-            self._add(future, len(key) + len(value) + overhead_bytes, deadline_s)
+            self._add(future, key, len(key) + len(value) + overhead_bytes, deadline_s)
             try:
                 library_future = producer.send(
                     self._topic, value=value, key=key, partition=partition, headers=list(headers)
@@ -100,8 +114,9 @@ class RecordWriter:
             except (KafkaError, ValueError) as error:
                 raise self._fail(future, error) from error
 
-        library_future.add_callback(lambda _: self._settle(future, failure=None))
-        library_future.add_errback(lambda error: self._fail(future, error))
+            # Before the next record is sent, so that the callbacks run in the order of the acknowledgements.
+            library_future.add_callback(lambda _: self._acknowledge(future, key))
+            library_future.add_errback(lambda error: self._fail(future, error))
         return future
 
     def close(self, timeout_s: float) -> None:
@@ -143,7 +158,6 @@ class RecordWriter:
                 KafkaProducer,
                 replace(self._settings, request_timeout_s=self._timeout_factor * self._settings.request_timeout_s),
                 acks="all",
-                enable_idempotence=True,
                 linger_ms=to_ms(self._settings.linger_s),
                 batch_size=_BATCH_BYTES,
                 max_request_size=2 * MAX_RECORD_BYTES,
@@ -151,6 +165,7 @@ class RecordWriter:
                 delivery_timeout_ms=to_ms(self._timeout_factor * self._settings.delivery_timeout_s),
                 allow_auto_create_topics=False,
                 metrics_enabled=False,
+                **(_PIPELINED if self._may_repeat else _IDEMPOTENT),
             )
 
         if self._watchdog is None:
@@ -176,7 +191,7 @@ class RecordWriter:
             close_producer_at_once(self._producer, self._settings.request_timeout_s)
             self._producer = None
 
-    def _add(self, future: Future[None], size_bytes: int, until_s: float) -> None:
+    def _add(self, future: Future[None], key: bytes, size_bytes: int, until_s: float) -> None:
         """Wait until there is room for a record, then add the record to the waiting ones."""
         with self._changed:
             has_room = self._changed.wait_for(
@@ -189,7 +204,7 @@ class RecordWriter:
 
             now_s = time.monotonic()
             deadline_s = now_s + self._timeout_factor * self._settings.delivery_timeout_s + _GRACE_S
-            self._waiting[future] = _WaitingRecord(size_bytes, since_s=now_s, until_s=deadline_s)
+            self._waiting[future] = _WaitingRecord(key, size_bytes, since_s=now_s, until_s=deadline_s)
             self._waiting_bytes += size_bytes
             if len(self._waiting) == 1:
                 self._changed.notify_all()  # tell the watching thread about the new deadline
@@ -197,6 +212,12 @@ class RecordWriter:
     def _has_room(self, size_bytes: int) -> bool:
         """Return whether a record may be sent. One that is above the limit by itself goes alone."""
         return not self._waiting or self._waiting_bytes + size_bytes <= self._settings.max_waiting_bytes
+
+    def _acknowledge(self, future: Future[None], key: bytes) -> None:
+        """Complete a record's future. It fails if an earlier record with its key still waits for its retry."""
+        with self._changed:
+            oldest = next((waiting for waiting, record in self._waiting.items() if record.key == key), future)
+        self._settle(future, None if oldest is future else self._build_failure("a record overtook an earlier one"))
 
     def _fail(self, future: Future[None], error: BaseException) -> FlobcError:
         """Make a record's future fail, because the library reported an error. Return the translated error."""

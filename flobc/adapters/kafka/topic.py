@@ -35,8 +35,8 @@ from flobc.errors import DataError, FlobcError, LogLostError, TransientError
 from flobc.ports.telemetry import SILENCE, Meter
 from flobc.ports.topics import Entry, is_same_topic, require_entry
 
-_PARTITION_FETCH_BYTES = 4 * MAX_RECORD_BYTES
 _FETCH_BYTES = 16 * MAX_RECORD_BYTES
+"""Size of an answer. A reader gets one per round trip. One partition may fill it, because an update uses only one."""
 _SLOW_FETCH_BYTES = MAX_RECORD_BYTES // 2
 """Size of an answer on a slow link. A broker sends one batch of records even if the batch is larger."""
 _MAX_TIMEOUT_FACTOR = 32
@@ -67,8 +67,9 @@ class KafkaTopic:
         name: The topic's name without the prefix.
         meter: Where to record the metrics ``flobc_kafka_*``.
         label: The topic's name in those metrics.
-        is_lossy: Whether this topic may lose records. If so, deleted records are skipped, and a topic that was created
-            again is read from its start. If not, both are errors, because a complete log must not miss any record.
+        is_lossy: Whether this topic may lose and repeat records. If so, deleted records are skipped, and a topic that
+            was created again is read from its start. If not, both are errors, because a complete log must not miss any
+            record. Only a lossy topic is written without waiting for each batch.
 
     Raises:
         TransientError: If Kafka does not answer, or the topic does not exist yet.
@@ -115,7 +116,7 @@ class KafkaTopic:
         self._next_offsets: dict[int, int] = {}
         self.seek({})  # to the oldest record of every partition
 
-        self._writer = RecordWriter(replace(settings, on_throttle=self._on_throttle), self._topic)
+        self._writer = RecordWriter(replace(settings, on_throttle=self._on_throttle), self._topic, may_repeat=is_lossy)
 
     def _on_throttle(self, pause_s: float) -> None:
         self._meter.add("flobc_kafka_throttled_seconds_total", pause_s, topic=self._label)
@@ -554,7 +555,7 @@ def _open_consumer(settings: KafkaSettings, download: DownloadProgress, timeout_
         auto_offset_reset="none",
         fetch_max_wait_ms=to_ms(settings.fetch_wait_s),
         fetch_max_bytes=_FETCH_BYTES if timeout_factor == 1 else _SLOW_FETCH_BYTES,
-        max_partition_fetch_bytes=_PARTITION_FETCH_BYTES,
+        max_partition_fetch_bytes=_FETCH_BYTES,
         allow_auto_create_topics=False,
         metrics_enabled=False,
     )
