@@ -13,21 +13,19 @@ and all decisions follow from the stores, so several ledgers can share them.
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Callable
-from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from flobc.adapters.redis.stores import LedgerStores
-from flobc.errors import DataError, FlobcError, PayloadFault, TransientError
+from flobc.errors import DataError, PayloadFault, TransientError
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_spec import build_step_coding
 from flobc.learning.task_api.task import Vector
 from flobc.ports.ledger_client import ModelSource
+from flobc.ports.step_prefetch import StepPrefetch, fetch_step
 from flobc.ports.stores import ModelEntry
-from flobc.ports.telemetry import get_current_trace, within
 from flobc.protocol.best_model import choose_best
 from flobc.protocol.blocks import CertifiedHeader, Header
 from flobc.protocol.consensus.state import build_initial_state
@@ -64,13 +62,6 @@ class _ModelAt(NamedTuple):
 
     height: int
     model: bytes
-
-
-class _Prefetch(NamedTuple):
-    """A step that is fetched before a block names it."""
-
-    digest: bytes
-    step: Future[bytes | None]
 
 
 class ModelHistory:
@@ -111,7 +102,7 @@ class ModelHistory:
         self._checked_first = False
         self._last_compared = build_initial_state(genesis).head.certified_header
         self._newest_computable: _ModelAt | None = None  # the newest model that is known to follow from the stores
-        self._prefetched: _Prefetch | None = None
+        self._prefetch: StepPrefetch | None = None
 
     def get(self, digest: bytes) -> Vector | None:
         """Return a model, a moment or a residual (float32[D]) of a recent block, or None if it is not available.
@@ -138,27 +129,15 @@ class ModelHistory:
         self._checked_first = is_stored or self._fetch_vector(digest)
         return self._checked_first
 
-    def prefetch_step(self, digest: bytes) -> None:
-        """Start to fetch a step that the next block will have, unless another one is still on its way.
+    def prefetch_step(
+        self, height: int, digest: bytes, on_progress: Callable[[StepPrefetch], None] = lambda _: None
+    ) -> None:
+        """Start to fetch the step that the block at ``height`` will name, unless another one is still on its way.
 
-        The step stays in memory, and is stored only if a block names it.
+        The step stays in memory, and is stored only if a block names it. ``on_progress`` is that of ``StepPrefetch``.
         """
-        if self._prefetched is not None and not self._prefetched.step.done():
-            return
-
-        result: Future[bytes | None] = Future()
-        self._prefetched = _Prefetch(digest, result)
-        trace = get_current_trace()
-
-        def fetch() -> None:
-            step = None
-            try:
-                with within(trace), suppress(FlobcError):  # ``add`` asks again, and reports what fails then
-                    step = self._fetch_step(digest)
-            finally:
-                result.set_result(step)
-
-        threading.Thread(target=fetch, name="flobc-prefetch", daemon=True).start()
+        if self._prefetch is None or self._prefetch.is_done:
+            self._prefetch = StepPrefetch(self._validators, height, digest, self._coding.size_bytes, on_progress)
 
     def add(self, header: Header) -> None:
         """Store a block's entry, and its step if a validator has it."""
@@ -168,7 +147,7 @@ class ModelHistory:
         step_digest = header.model_step
         if step_digest is not None and not self._stores.steps.has(step_digest):
             try:
-                step = self._await_prefetched(step_digest) or self._fetch_step(step_digest)
+                step = self._fetch_step(step_digest)
             except DataError as error:  # the step is damaged, as after a power failure; the whole model replaces it
                 logger.warning("%s", error)
                 step = None
@@ -350,14 +329,8 @@ class ModelHistory:
         else:
             self._stores.models.put(header.model, model)
 
-    def _await_prefetched(self, digest: bytes) -> bytes | None:
-        prefetched = self._prefetched
-        if prefetched is None or prefetched.digest != digest:
-            return None
-        return prefetched.step.result()
-
     def _fetch_step(self, digest: bytes) -> bytes | None:
-        step = self._validators.get_step(digest, self._coding.size_bytes)
+        step = fetch_step(self._validators, digest, self._coding.size_bytes, self._prefetch)
         if step is not None:
             self._on_fetch("step", len(step))
         return step

@@ -13,7 +13,8 @@ from flobc.ports.ledger_client import MAX_KEYS, LedgerPeer, build_light_client
 from flobc.ports.scheduler import Scheduler
 from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.state import ChainState, CoreState, build_initial_state, decode_state
-from flobc.protocol.consensus.state_proofs import read_state_proof
+from flobc.protocol.consensus.state_proofs import StateProof, read_state_proof
+from flobc.protocol.encoding import decode
 from flobc.protocol.genesis import Genesis
 
 RETRY_S = 1.0
@@ -34,13 +35,23 @@ class LightFollower(Follower):
         ledger: Gives blocks and states. ``stop`` closes it.
         scheduler: The loop on which ``state`` changes.
         keys: The keys whose part of the state to follow. If there are none, it follows the whole state (CHAIN-47).
+        on_next_step: Called on any thread with the newest header, and with the digest of the step that a ledger has
+            announced for the next block (CHAIN-65).
     """
 
-    def __init__(self, genesis: Genesis, ledger: LedgerPeer, scheduler: Scheduler, keys: Sequence[bytes] = ()) -> None:
+    def __init__(
+        self,
+        genesis: Genesis,
+        ledger: LedgerPeer,
+        scheduler: Scheduler,
+        keys: Sequence[bytes] = (),
+        on_next_step: Callable[[Header, bytes], None] = lambda _parent, _step: None,
+    ) -> None:
         self.state = build_initial_state(genesis)
         self._ledger = ledger
         self._scheduler = scheduler
-        self._keys = keys
+        self._keys = keys if len(keys) <= MAX_KEYS else ()  # more do not fit into a request
+        self._on_next_step = on_next_step
         self._client = build_light_client(genesis, ledger)
 
         self._on_block: Callable[[ChainState], None] = lambda _: None
@@ -102,21 +113,26 @@ class LightFollower(Follower):
         if self._start_height is None:
             self._start_height = self._client.head.height
 
-        for block in self._ledger.follow(self._client.head.height + 1):
+        for block, state in self._ledger.follow_as_trainer(self._client.head.height + 1, self._keys, self._announce):
             head_height = self._client.head.height
             self._client.require_link(block.header, block.certificate, self._client.head_digest, head_height + 1)
-            self._take(block)
+            self._take(block, state)
             if self._stopping.is_set():
                 return
 
-    def _take(self, block: Block) -> None:
-        """Fetch the state of a block whose certificate is checked, and pass it to the loop.
+    def _announce(self, height: int, step: bytes) -> None:
+        head = self._client.head
+        if height == head.height + 1:
+            self._on_next_step(head, step)
+
+    def _take(self, block: Block, attached: bytes = b"") -> None:
+        """Pass the state of a block whose certificate is checked to the loop. It is fetched unless it is ``attached``.
 
         Raises:
             TransientError: If no ledger has this state.
         """
         for _ in range(STATE_ATTEMPTS):
-            fetched = self._fetch_state(block.header)
+            fetched = self._fetch_state(block.header, attached)
             if fetched is not None or self._stopping.wait(RETRY_S / STATE_ATTEMPTS):
                 break
         if fetched is None:
@@ -127,17 +143,16 @@ class LightFollower(Follower):
         state = replace(self._client.build_state(block, core), unseen_trainers=num_unseen_trainers)
         self._scheduler.post(lambda: self._set_state(state))
 
-    def _fetch_state(self, header: Header) -> tuple[CoreState, int] | None:
+    def _fetch_state(self, header: Header, attached: bytes) -> tuple[CoreState, int] | None:
         """Return the state to which a header commits with the number of trainers that it leaves out, or None.
 
-        With a few keys to follow, only their part of the state is fetched, with a proof. With no keys or with more than
-        ``MAX_KEYS``, the whole state is fetched, which leaves out no trainer.
+        With keys to follow, only their part of the state is read, with a proof. The whole state leaves out no trainer.
         """
-        if not 0 < len(self._keys) <= MAX_KEYS:
-            data = self._ledger.get_state(header.state)
+        if not self._keys:
+            data = attached or self._ledger.get_state(header.state)
             return None if data is None else (decode_state(data, header.state), 0)
 
-        proof = self._ledger.get_state_proof(header, self._keys)
+        proof = decode(StateProof, attached) if attached else self._ledger.get_state_proof(header, self._keys)
         if proof is None:
             return None
         core = read_state_proof(proof, header, self._keys)

@@ -21,6 +21,7 @@ from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_spec import build_step_coding
 from flobc.learning.task_api.task import Vector
 from flobc.ports.ledger_client import MAX_PAGE, LedgerPeer
+from flobc.ports.step_prefetch import StepPrefetch, fetch_step
 from flobc.protocol.blocks import Header, compute_header_digest
 from flobc.protocol.genesis import Genesis
 
@@ -81,6 +82,7 @@ class ModelUpdater:
         self._coding = build_step_coding(genesis)
 
         self._lock = threading.Lock()
+        self._prefetch: StepPrefetch | None = None
         self._newest = self._load()
         self._saved_height = None if self._newest is None else self._newest.header.height
 
@@ -99,10 +101,23 @@ class ModelUpdater:
                     return None
                 self._on_fetch("model", model.nbytes)
 
+            if self._prefetch is not None and self._prefetch.height <= head.height:
+                self._prefetch = None  # frees the step
             self._newest = _BlockModel(head, model)
             if self._saved_height is None or abs(head.height - self._saved_height) >= SAVE_BLOCKS:
                 self.save()
             return model
+
+    def prefetch_step(self, parent: Header, digest: bytes) -> None:
+        """Start to fetch the step that is announced for the block after ``parent``. This does not block.
+
+        A process that lacks the parent's model does not train in every round, so it fetches steps only on demand.
+        """
+        newest = self._newest
+        prefetch = self._prefetch
+        is_begun = prefetch is not None and prefetch.height > parent.height
+        if newest is not None and newest.header.model == parent.model and not is_begun:
+            self._prefetch = StepPrefetch(self._ledger, parent.height + 1, digest, self._coding.size_bytes)
 
     def save(self) -> None:
         """Store the newest model, unless it is stored. A failure is only logged."""
@@ -156,7 +171,7 @@ class ModelUpdater:
         """Fetch steps and apply them in order. Return None if the ledgers lack one."""
 
         def fetch(digest: bytes) -> bytes | None:
-            return self._ledger.get_step(digest, self._coding.size_bytes)
+            return fetch_step(self._ledger, digest, self._coding.size_bytes, self._prefetch)
 
         model = last.model
         output_buffer = None  # the first step needs new memory, because trainings may still use the old model

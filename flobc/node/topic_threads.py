@@ -6,9 +6,10 @@ import logging
 import queue
 import threading
 import time
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
@@ -34,6 +35,9 @@ UPDATE_S = 0.002
 """About the time that a validator needs for the smallest update."""
 LOG_PAUSE_S = 0.000_08
 """For each update of the last block, and each record of a quorum. Four validators need about this long for a phase."""
+LOG_PAUSE_ROUND_TRIPS = 1 / 3
+"""Kafka answers a waiting read with the first record of a quorum, and the others then cost another round trip. After a
+pause of this part of a round trip, the read arrives behind all of them, if the validators are about equally fast."""
 LONGEST_LOG_PAUSE_S = 0.1
 PAUSE_PART_S = 0.02
 """A pause is computed again after this time, when the loop has seen the batch, and then after twice as long each time.
@@ -42,8 +46,7 @@ After a large batch it ends with the first part, because more records may be wai
 """
 LARGE_BATCH_RECORDS = 500
 LARGE_BATCH_BYTES = 8_000_000
-LARGE_PARTITION_BYTES = 2_000_000
-"""The records that one read from Kafka returns at most, and half of its bytes: in all, and of one partition."""
+"""The records that one read from Kafka returns at most, and half of its bytes."""
 
 logger = logging.getLogger(__name__)
 
@@ -57,9 +60,11 @@ def compute_updates_pause_s(missing: int) -> float:
     return min(max(SHORTEST_PAUSE_S, missing * UPDATE_S), LONGEST_PAUSE_S)
 
 
-def compute_log_pause_s(state: ChainState) -> float:
-    """Return the pause between two reads of the log. All validators' records of one phase then need only two reads."""
-    return min(state.head.header.num_decisions * state.quorum * LOG_PAUSE_S, LONGEST_LOG_PAUSE_S)
+def compute_log_pause_s(state: ChainState, round_trip_s: float) -> float:
+    """Return the pause between two reads of the log, so that the validators' records of one phase need few reads."""
+    work_s = state.head.header.num_decisions * state.quorum * LOG_PAUSE_S
+    distance_s = round_trip_s * LOG_PAUSE_ROUND_TRIPS if state.quorum > 1 else 0
+    return min(max(work_s, distance_s), LONGEST_LOG_PAUSE_S)
 
 
 def merge_garbage(entries: Sequence[Entry]) -> list[Entry]:
@@ -104,6 +109,7 @@ class TopicReader:
         on_failure: Gets an error that no retry can fix. The reader then ends.
         get_pause_s: Returns how long to pause. It is called on the reader's thread, also during the pause, which it
             can so shorten.
+        times_round_trips: Whether to measure ``round_trip_s``.
     """
 
     def __init__(
@@ -113,12 +119,17 @@ class TopicReader:
         take: Callable[[list[Entry]], None],
         on_failure: Callable[[FlobcError], None],
         get_pause_s: Callable[[], float] = lambda: 0,
+        *,
+        times_round_trips: bool = False,
     ) -> None:
         self._topic = topic
         self._scheduler = scheduler
         self._take = take
         self._on_failure = on_failure
         self._get_pause_s = get_pause_s
+        self._times_round_trips = times_round_trips
+        self._round_trips_s: list[float] = []
+        self._small_batches = 0
 
         self._on_ends: Callable[[Mapping[int, int]], None] | None = None
         self._room = threading.Semaphore(MAX_WAITING_BATCHES)
@@ -130,6 +141,11 @@ class TopicReader:
         self._positions: dict[int, int] = {}  # the next offsets, by partition
         self._second_reading: _SecondReading | None = None
         self._thread = threading.Thread(target=self._run, name="flobc-reader", daemon=True)
+
+    @property
+    def round_trip_s(self) -> float:
+        """The shortest time that a request to the topic has taken, or 0 if none was timed."""
+        return min(self._round_trips_s, default=0.0)
 
     def get_progress(self) -> int | None:
         """Return the number of the running attempt to read, or None between two attempts. Any thread may call this."""
@@ -241,21 +257,30 @@ class TopicReader:
         The wait has parts of doubling length, and the pause is computed again after each. After a large batch, it ends
         with the first part, because more records may be waiting.
         """
-        bytes_by_partition: Counter[int] = Counter()
-        for entry in entries:
-            bytes_by_partition[entry.partition] += len(entry.value)
-        is_large_batch = (
-            len(entries) >= LARGE_BATCH_RECORDS
-            or bytes_by_partition.total() >= LARGE_BATCH_BYTES
-            or max(bytes_by_partition.values()) >= LARGE_PARTITION_BYTES
-        )
-
         start_s = time.monotonic()
+        size_bytes = sum(len(entry.value) for entry in entries)
+        is_large_batch = len(entries) >= LARGE_BATCH_RECORDS or size_bytes >= LARGE_BATCH_BYTES
+        if self._times_round_trips and not is_large_batch:
+            self._time_round_trip()
+
         part_s = PAUSE_PART_S
         while (left_s := start_s + self._get_pause_s() - time.monotonic()) > 0:
             if self._stopping.wait(min(left_s, part_s)) or is_large_batch:
                 return
             part_s *= 2
+
+    def _time_round_trip(self) -> None:
+        """Time a request after the batches number 1, 2, 4, 8 and so on.
+
+        After a batch, no read waits at the broker ahead of the request. Each one delays the next read, so they become
+        rare, but some come long after the start, during which the process is busy.
+        """
+        self._small_batches += 1
+        if self._small_batches.bit_count() == 1:
+            start_s = time.monotonic()
+            with suppress(FlobcError):  # the next read reports it
+                self._topic.ends()
+                self._round_trips_s.append(time.monotonic() - start_s)
 
     def _read(self) -> list[Entry]:
         self._reads += 1

@@ -26,6 +26,21 @@ MAX_STUDY_BYTES = 1 << 24
 """The largest ``study.json`` that is read. Its proposal and its consents have at most 2 MB each."""
 
 
+OnPiece = Callable[[int, memoryview], None]
+
+
+class FollowedBlock(NamedTuple):
+    """A certified block with an empty body, and its encoded state or state proof if the ledger has attached that."""
+
+    block: Block
+    state: bytes = b""
+
+    @property
+    def height(self) -> int:
+        """The block's height."""
+        return self.block.height
+
+
 class TrainerNotice(NamedTuple):
     """What a ledger has noticed about a trainer; see ``flobc.analysis.problem_notices``. Nothing proves it."""
 
@@ -51,12 +66,14 @@ class ModelSource(Protocol):
             TransientError: If no node answers.
         """
 
-    def get_step(self, digest: bytes, size_bytes: int) -> bytes | None:
+    def get_step(self, digest: bytes, size_bytes: int, on_piece: OnPiece = ...) -> bytes | None:
         """Fetch the encoded step from one model to the next.
 
         Args:
             digest: The ``model_step`` of a block's header (AGG-50).
             size_bytes: The size of the chain's steps.
+            on_piece: May be called on any thread with the number and the bytes of each piece that a node sends,
+                before they can be checked.
 
         Returns:
             The step, or None if no node has it.
@@ -90,6 +107,19 @@ class LedgerPeer(ModelSource, Protocol):
         """Yield each certified block from ``height`` on, with an empty body.
 
         After the newest block, wait for the next.
+        """
+
+    def follow_as_trainer(
+        self, height: int, keys: Sequence[bytes], on_next_step: Callable[[int, bytes], None]
+    ) -> Iterator[FollowedBlock]:
+        """Yield the blocks of ``follow``, and save the round trips for their states and steps (CHAIN-65).
+
+        Args:
+            height: The height of the first block.
+            keys: The keys whose state proof may come with a block, at most ``MAX_KEYS``. If there are none, the whole
+                state may. The caller must check either.
+            on_next_step: May be called on any thread with the height of a coming block and the digest of its step,
+                which ``get_step`` can then fetch. Nothing proves the digest yet.
         """
 
     def get_state(self, digest: bytes) -> bytes | None:

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from flobc.errors import DataError, UsageError
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.task import Vector
-from flobc.ports.ledger_client import TrainerNotice
+from flobc.ports.ledger_client import FollowedBlock, TrainerNotice
 from flobc.ports.stores import (
     BlockStore,
     ModelStore,
@@ -70,6 +70,10 @@ class MemoryLedgerPeer:
                 yield _drop_body(block)
                 height += 1
 
+    def follow_as_trainer(self, height: int, keys: Sequence[bytes], on_next_step: object) -> Iterator[FollowedBlock]:
+        """Yield the blocks of ``follow``, without states and announcements."""
+        return map(FollowedBlock, self.follow(height))
+
     def get_study(self, check: object = None) -> None:
         return None
 
@@ -99,7 +103,7 @@ class MemoryLedgerPeer:
         """Return the model with this digest, or None. Raise DataError if it is damaged."""
         return _read_model(self._models, digest, self._genesis)
 
-    def get_step(self, digest: bytes, size_bytes: int) -> bytes | None:
+    def get_step(self, digest: bytes, size_bytes: int, on_piece: object = None) -> bytes | None:
         """Return the step with this digest, or None."""
         return None if self._steps is None else self._steps.get(digest)
 

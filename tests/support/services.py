@@ -185,7 +185,7 @@ class ServiceSimulation:
     def get_model(self, digest: bytes) -> NDArray[np.float32] | None:
         return self.fetch_model(digest)
 
-    def get_step(self, digest: bytes, size_bytes: int) -> bytes | None:
+    def get_step(self, digest: bytes, size_bytes: int, on_piece: object = None) -> bytes | None:
         return next((step for steps in self._validator_steps if (step := steps.get(digest)) is not None), None)
 
     def ask(self) -> Checkpoint | None:

@@ -68,7 +68,7 @@ class SteppedChain:
             self.sent.append("model")
         return self.vectors.get(digest)
 
-    def get_step(self, digest: bytes, size_bytes: int) -> bytes | None:
+    def get_step(self, digest: bytes, size_bytes: int, on_piece: object = None) -> bytes | None:
         if digest in self.steps:
             self.sent.append("step")
         return self.steps.get(digest)

@@ -23,10 +23,12 @@ from flobc.adapters.grpc.resumable_downloads import (
     StepDownload,
     decode_answer,
     download_object,
+    ignore_piece,
 )
 from flobc.adapters.grpc.streaming import DIGEST_BYTES
 from flobc.adapters.grpc.stubs import BlobsStub
 from flobc.errors import DataError, RemoteProtocolError
+from flobc.ports.ledger_client import OnPiece
 from flobc.ports.stores import MAX_MODEL_BYTES, Payload
 from flobc.ports.telemetry import NO_PEER_REPORTS, PeerReports
 from flobc.protocol.configuration import Configuration
@@ -213,13 +215,15 @@ def download_model(
     return _download(servers, "model", digest, partial(ModelDownload, digest, max_bytes), open_stream)
 
 
-def download_step(servers: Connections, digest: bytes, size_bytes: int, request: Callable[..., Any]) -> bytes | None:
+def download_step(
+    servers: Connections, digest: bytes, size_bytes: int, request: Callable[..., Any], on_piece: OnPiece
+) -> bytes | None:
     """Return a checked step, or None. ``request`` is the class of the service's request."""
 
     def open_stream(calls: ServerCalls, first: int) -> Any:
         return calls.GetStep(request(digest=digest, first_piece=first), timeout=servers.timeouts.stream_s)
 
-    return _download(servers, "step", digest, partial(StepDownload, digest, size_bytes), open_stream)
+    return _download(servers, "step", digest, partial(StepDownload, digest, size_bytes, on_piece), open_stream)
 
 
 class BlobClient:
@@ -260,9 +264,9 @@ class BlobClient:
 
         return download_model(self._servers, digest, self._genesis, open_stream)
 
-    def get_step(self, digest: bytes, size_bytes: int) -> bytes | None:
+    def get_step(self, digest: bytes, size_bytes: int, on_piece: OnPiece = ignore_piece) -> bytes | None:
         """Return the step with this digest and size, already checked, or None."""
-        return download_step(self._servers, digest, size_bytes, blobs_pb2.BlobsGetStepRequest)
+        return download_step(self._servers, digest, size_bytes, blobs_pb2.BlobsGetStepRequest, on_piece)
 
     def get_payload(self, update: bytes) -> Payload | None:
         """Return the payload of an update, with signature and Merkle root already checked, or None."""

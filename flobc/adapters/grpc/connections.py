@@ -349,6 +349,7 @@ class Connections:
     Attributes:
         patience_s: By kind of request, how long the last trials suggest to wait before another server is asked too.
         late: The addresses of the servers that have missed the last request to all.
+        ignored_until_height: By address, up to which block a ledger's announcements of steps are ignored.
 
     Raises:
         UsageError: If there is no address, or a TLS file cannot be read.
@@ -381,6 +382,7 @@ class Connections:
 
         self.patience_s: dict[str, float] = {}
         self.late: set[str] = set()
+        self.ignored_until_height: dict[str, int] = {}
         self._reports = reports
         self._reported_s: dict[tuple[str, PeerFault], float] = {}
 

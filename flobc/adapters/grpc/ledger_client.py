@@ -20,11 +20,12 @@ from flobc.adapters.grpc.connections import Connections, ServerCalls, Timeouts, 
 from flobc.adapters.grpc.generated import ledger_pb2
 from flobc.adapters.grpc.hedged_requests import ask, ask_all
 from flobc.adapters.grpc.merged_streams import MergedStreams
-from flobc.adapters.grpc.resumable_downloads import decode_answer, download_object
-from flobc.adapters.grpc.streaming import DIGEST_BYTES, MAX_BLOCK_BYTES, MAX_HEIGHT
+from flobc.adapters.grpc.resumable_downloads import decode_answer, download_object, ignore_piece
+from flobc.adapters.grpc.step_announcements import StepAnnouncements
+from flobc.adapters.grpc.streaming import DIGEST_BYTES, MAX_ATTACHED_BYTES, MAX_BLOCK_BYTES, MAX_HEIGHT
 from flobc.adapters.grpc.stubs import LedgerStub
 from flobc.errors import DataError, NotFoundError, UsageError
-from flobc.ports.ledger_client import MAX_KEYS, MAX_PAGE, MAX_STUDY_BYTES, TrainerNotice
+from flobc.ports.ledger_client import MAX_KEYS, MAX_PAGE, MAX_STUDY_BYTES, FollowedBlock, OnPiece, TrainerNotice
 from flobc.ports.telemetry import NO_PEER_REPORTS, PeerReports
 from flobc.protocol.best_model import BestModel, choose_best
 from flobc.protocol.blocks import EMPTY_BODY, Block, CertifiedHeader, Header, UpdateProof, compute_header_digest
@@ -147,15 +148,17 @@ class LedgerClient:
 
         If a stream breaks, the client continues it by itself. The iteration ends when the client is closed.
         """
-        _check_start(height)
+        for followed in self._merge_streams(height, keys=(), announcements=None):
+            yield followed.block
 
-        def read_height(calls: ServerCalls) -> int:
-            head = self._fetch_head(calls)
-            return 0 if head is None else head.height
-
-        yield from MergedStreams(
-            self._servers, height, open_stream=self._open_stream, check=self._check, read_height=read_height
-        )
+    def follow_as_trainer(
+        self, height: int, keys: Sequence[bytes], on_next_step: Callable[[int, bytes], None]
+    ) -> Iterator[FollowedBlock]:
+        """Yield the blocks of ``follow`` with their states, and announce their steps (see ``LedgerPeer``)."""
+        announcements = StepAnnouncements(self._servers, height, on_next_step)
+        for followed in self._merge_streams(height, keys, announcements):
+            announcements.check(followed.block.header)
+            yield followed
 
     def get_state(self, digest: bytes) -> bytes | None:
         """Return the encoded core state with this digest, already checked, or None."""
@@ -209,9 +212,9 @@ class LedgerClient:
 
         return download_model(self._servers, digest, self._genesis, open_stream)
 
-    def get_step(self, digest: bytes, size_bytes: int) -> bytes | None:
+    def get_step(self, digest: bytes, size_bytes: int, on_piece: OnPiece = ignore_piece) -> bytes | None:
         """Return the step with this digest and size, already checked, or None."""
-        return download_step(self._servers, digest, size_bytes, ledger_pb2.GetStepRequest)
+        return download_step(self._servers, digest, size_bytes, ledger_pb2.GetStepRequest, on_piece)
 
     def get_proof(self, height: int, update: bytes) -> UpdateProof | None:
         """Return a block's decision on an update, with its proof. Return None if the block does not decide the update.
@@ -345,11 +348,42 @@ class LedgerClient:
                 return None
             raise
 
-    def _open_stream(self, calls: ServerCalls, height: int) -> Iterator[Block]:
-        call = calls.Follow(ledger_pb2.FollowRequest(from_height=height), timeout=self._stream_s)
+    def _merge_streams(
+        self, height: int, keys: Sequence[bytes], announcements: StepAnnouncements | None
+    ) -> MergedStreams:
+        """Return the blocks of all ledgers from ``height`` on. Only a trainer has ``announcements``."""
+        _check_start(height)
+
+        def check(calls: ServerCalls, followed: FollowedBlock) -> None:
+            self._check(calls, followed.block)
+            if self._light_clients and followed.state:
+                _require_state(followed, keys)
+
+        def read_height(calls: ServerCalls) -> int:
+            head = self._fetch_head(calls)
+            return 0 if head is None else head.height
+
+        open_stream = partial(self._open_stream, keys=keys, announcements=announcements)
+        return MergedStreams(self._servers, height, open_stream=open_stream, check=check, read_height=read_height)
+
+    def _open_stream(
+        self, calls: ServerCalls, height: int, *, keys: Sequence[bytes], announcements: StepAnnouncements | None
+    ) -> Iterator[FollowedBlock]:
+        """Yield one ledger's consecutive blocks. Each may come after one announcement of its step."""
+        request = ledger_pb2.FollowRequest(from_height=height, for_trainer=announcements is not None, keys=keys)
+        call = calls.Follow(request, timeout=self._stream_s)
+        announced_height = 0
         try:
-            for index, response in enumerate(call):
-                yield _require_height(_decode_certified(response.block), height + index)
+            for response in call:
+                if announcements is not None and response.next_step and announced_height < height:
+                    announced_height = height
+                    announcements.add(calls.address, height, response.next_step)
+                    continue
+
+                if len(response.state) > MAX_ATTACHED_BYTES:
+                    raise DataError(f"its state has {len(response.state)} bytes, above {MAX_ATTACHED_BYTES}")
+                yield FollowedBlock(_require_height(_decode_certified(response.block), height), response.state)
+                height += 1
         finally:
             call.cancel()
 
@@ -371,6 +405,15 @@ def _require_height(block: Block, height: int) -> Block:
     if block.height != height:
         raise DataError(f"it is block {block.height} instead of block {height}")
     return block
+
+
+def _require_state(followed: FollowedBlock, keys: Sequence[bytes]) -> None:
+    """Check that a certified header proves the state, or the part of it, that came with its block."""
+    header = followed.block.header
+    if keys:
+        read_state_proof(decode_answer(StateProof, followed.state), header, keys)
+    elif compute_state_digest(followed.state) != header.state:
+        raise DataError("its state has another digest")
 
 
 def _is_included(proof: UpdateProof) -> bool:

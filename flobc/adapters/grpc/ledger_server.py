@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, NoReturn
 
@@ -14,11 +15,14 @@ from flobc.adapters.grpc.fair_shares import FairQueue, get_client, hold_memory, 
 from flobc.adapters.grpc.generated import ledger_pb2, pieces_pb2
 from flobc.adapters.grpc.servers import ServiceServer
 from flobc.adapters.grpc.servicers import EncodedCheckpoints, GetCheckpoint
+from flobc.adapters.grpc.step_relay import StepRelay
 from flobc.adapters.grpc.streaming import (
+    MAX_ATTACHED_BYTES,
     CertifiedBlocks,
     SharedReads,
     SharedSteps,
     answering,
+    hold_answer,
     refuse,
     require_digest,
     require_found,
@@ -28,8 +32,9 @@ from flobc.adapters.grpc.streaming import (
     send_step,
 )
 from flobc.adapters.grpc.stubs import LEDGER, add_service
-from flobc.errors import UsageError
+from flobc.errors import DataError, NotFoundError, UsageError
 from flobc.ports.ledger_client import MAX_PAGE, TrainerNotice
+from flobc.ports.step_prefetch import StepPrefetch
 from flobc.ports.stores import BlockStore, Readable, StateStore
 from flobc.ports.telemetry import NO_PEER_REPORTS, NO_TRACES, SILENCE, Meter, PeerReports, Tracer
 from flobc.protocol.best_model import BestModel
@@ -68,6 +73,7 @@ class LedgerServicer:
         models: Readable[Vector],
         steps: Readable[bytes] | None,
         certified: CertifiedBlocks,
+        relay: StepRelay,
         get_checkpoint: GetCheckpoint,
         *,
         get_best: GetBest,
@@ -86,6 +92,7 @@ class LedgerServicer:
         self._steps = SharedSteps(steps)
         self._older_models = FairQueue(MAX_OLDER_MODELS)
         self._certified = certified
+        self._relay = relay
 
         self._get_notices = get_notices
         self._checkpoints = EncodedCheckpoints(get_checkpoint)
@@ -138,13 +145,24 @@ class LedgerServicer:
     async def Follow(self, request: ledger_pb2.FollowRequest, context: grpc.aio.ServicerContext) -> None:
         """Stream headers and certificates one at a time, so that no queue grows for a slow client."""
         height = require_height(request.from_height)
+        keys = [require_digest("key", key) for key in request.keys]
+        attaches_states = request.for_trainer
         self._certified.notify(height)
 
-        while await self._certified.wait_for(height):
+        while await self._wait_for_block(context, height, announces_step=request.for_trainer):
             block = await self._certified.get(height)
             if block is None:
                 await self._refuse_gap(context, height)
-            await context.write(ledger_pb2.FollowResponse(block=block))
+
+            state = b""
+            if attaches_states and height == self._certified.head:
+                state = await self._read_attachment(decode(Block, block).header, keys)
+            if len(state) > MAX_ATTACHED_BYTES:  # the next ones will be as large
+                attaches_states = False
+                state = b""
+
+            async with hold_answer(len(state)):
+                await context.write(ledger_pb2.FollowResponse(block=block, state=state))
             height += 1
 
         await refuse(context, grpc.StatusCode.UNAVAILABLE, "This server is stopping; continue at another server.")
@@ -172,8 +190,13 @@ class LedgerServicer:
 
     @answering
     async def GetStep(self, request: ledger_pb2.GetStepRequest, context: grpc.aio.ServicerContext) -> None:
-        """Stream a step."""
-        await send_step(context, ledger_pb2.GetStepResponse, await self._steps.get(request.digest), request.first_piece)
+        """Stream a step: from the store, or from its download if the store lacks its block so far."""
+        response = ledger_pb2.GetStepResponse
+        prefetch = self._relay.find(request.digest)
+        if prefetch is not None and prefetch.height > self._certified.head:
+            await self._relay.send(context, response, prefetch, request.first_piece)
+        else:
+            await send_step(context, response, await self._steps.get(request.digest), request.first_piece)
 
     @answering
     async def GetProof(
@@ -249,6 +272,24 @@ class LedgerServicer:
         await self._older_models.acquire(get_client())
         return await asyncio.shield(self._older_models.start(self._models.get(digest)))
 
+    async def _wait_for_block(self, context: grpc.aio.ServicerContext, height: int, *, announces_step: bool) -> bool:
+        """Wait for a block, and announce its step if that is known earlier. Return False if the server stops first."""
+        if announces_step:
+            await self._certified.wait_for(height, or_until=partial(self._relay.get_digest, height))
+            digest = self._relay.get_digest(height)
+            if digest is not None and height > self._certified.head:
+                await context.write(ledger_pb2.FollowResponse(next_step=digest))
+        return await self._certified.wait_for(height)
+
+    async def _read_attachment(self, header: Header, keys: Sequence[bytes]) -> bytes:
+        """Return a block's encoded state proof for some keys, or its whole state for none; empty if it is lost."""
+        try:
+            if keys:
+                return await self._prove(header.state, keys)
+            return await run_in_turn(lambda: self._states.get(header.state)) or b""
+        except (NotFoundError, DataError):  # the client then asks for it, and learns the reason
+            return b""
+
     async def _prove(self, digest: bytes, keys: Sequence[bytes]) -> bytes:
         """Return an encoded proof. The state's tree is released before the proof is sent."""
         tree = require_found(await self._trees.get(digest), f"state {digest.hex()[:12]}")
@@ -314,6 +355,7 @@ class LedgerServer(ServiceServer):
         super().__init__(LEDGER.full_name, tls, meter, tracer, reports)
         self._blocks = blocks
         self._certified = CertifiedBlocks(blocks)
+        self._relay = StepRelay(self._certified.wake_followers)
         self._build_servicer = partial(
             LedgerServicer,
             genesis,
@@ -335,10 +377,17 @@ class LedgerServer(ServiceServer):
         if self._loop is not None:
             self._loop.call_soon_threadsafe(self._certified.notify, height)
 
+    def relay_step(self, prefetch: StepPrefetch) -> None:
+        """Tell trainers of a step that is being fetched, and forward its new pieces. Any thread may call this."""
+        if self._loop is not None:
+            with suppress(RuntimeError):  # the server has stopped since, and its loop is closed
+                self._loop.call_soon_threadsafe(self._relay.on_progress, prefetch)
+
     def _add_to(self, server: grpc.aio.Server) -> None:
         # Each start has a new event loop, so it needs new events and tasks.
         self._certified = CertifiedBlocks(self._blocks)
-        add_service(LEDGER, self._build_servicer(self._certified), server)
+        self._relay = StepRelay(self._certified.wake_followers)
+        add_service(LEDGER, self._build_servicer(self._certified, self._relay), server)
 
     def _before_stop(self) -> None:
         self._certified.stop()

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 import grpc
 
 from flobc.adapters.grpc.connections import FAILURES, Connections, Failures, ServerCalls
-from flobc.protocol.blocks import Block
+from flobc.ports.ledger_client import FollowedBlock
 
 _POLL_S = 0.1
 """How often a waiting reader checks for failed and lagging ledgers."""
@@ -38,8 +38,8 @@ class MergedStreams:
         servers: Connections,
         height: int,
         *,
-        open_stream: Callable[[ServerCalls, int], Iterator[Block]],
-        check: Callable[[ServerCalls, Block], None],
+        open_stream: Callable[[ServerCalls, int], Iterator[FollowedBlock]],
+        check: Callable[[ServerCalls, FollowedBlock], None],
         read_height: Callable[[ServerCalls], int],
     ) -> None:
         self._servers = servers
@@ -51,7 +51,7 @@ class MergedStreams:
         # The condition guards all that follows.
         self._changed = threading.Condition()
         self._next_height = height
-        self._next_block: Block | None = None
+        self._next_block: FollowedBlock | None = None
         self._calls: dict[str, ServerCalls] = {}
         self._heights = dict.fromkeys(servers.addresses, height - 1)  # of each ledger's newest block in its stream
         self._bug: Exception | None = None
@@ -65,7 +65,7 @@ class MergedStreams:
         self._proven_height = 0
         self._waited_s = 0.0
 
-    def __iter__(self) -> Iterator[Block]:
+    def __iter__(self) -> Iterator[FollowedBlock]:
         """Yield each block once, in order, until the client is closed.
 
         Raises:
@@ -85,7 +85,7 @@ class MergedStreams:
                 for calls in self._calls.values():
                     calls.cancel()
 
-    def _take(self) -> Block | None:
+    def _take(self) -> FollowedBlock | None:
         """Wait for the next block and return it. Return None if the client is closed."""
         with self._changed:
             while self._next_block is None:
@@ -172,7 +172,7 @@ class MergedStreams:
             self._record_failure(calls, None, start_s)
         return True
 
-    def _offer(self, calls: ServerCalls, block: Block) -> None:
+    def _offer(self, calls: ServerCalls, block: FollowedBlock) -> None:
         """Hand a block to the reader, unless another ledger was faster."""
         if block.height >= self._next_height:
             self._check(calls, block)

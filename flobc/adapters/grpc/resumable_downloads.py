@@ -15,6 +15,7 @@ from flobc.adapters.grpc.generated import pieces_pb2
 from flobc.adapters.grpc.streaming import MAX_OBJECT_BYTES, PIECE_BYTES, count_pieces
 from flobc.errors import DataError, RemoteProtocolError
 from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.ports.ledger_client import OnPiece
 from flobc.ports.stores import MAX_MODEL_BYTES, Payload
 from flobc.protocol.encoding import decode
 from flobc.protocol.genesis import MAX_CHUNKS
@@ -28,6 +29,10 @@ T = TypeVar("T")
 
 Call = Callable[[int], Iterable[Any]]
 """A function that starts a stream at the given piece or chunk."""
+
+
+def ignore_piece(_index: int, _piece: memoryview) -> None:
+    """Do nothing with a piece that is not checked yet."""
 
 
 class Download(ABC, Generic[T]):
@@ -90,6 +95,9 @@ class Downloads(Generic[T]):
                 if error.code() is grpc.StatusCode.UNAVAILABLE:
                     with self._lock:
                         self._unreachable.add(address)
+                if error.code() is grpc.StatusCode.NOT_FOUND:  # a ledger takes back pieces that it could not check
+                    with self._lock:
+                        self._replace(address, self._create())
                 if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED or download.received_bytes == received_bytes:
                     raise
 
@@ -116,11 +124,12 @@ class Downloads(Generic[T]):
 
 
 class PieceDownload(Download[T]):
-    """A partly downloaded model or step."""
+    """A partly downloaded model or step. ``on_piece`` gets each piece, in memory that is not written again."""
 
-    def __init__(self, digest: bytes) -> None:
+    def __init__(self, digest: bytes, on_piece: OnPiece = ignore_piece) -> None:
         self.received_bytes = 0
         self._digest = digest
+        self._on_piece = on_piece
         self._contents: Any = None
         self._data = memoryview(b"")
         self._next_piece = 0
@@ -161,6 +170,7 @@ class PieceDownload(Download[T]):
         if len(piece) != len(room) or not piece:
             raise DataError(f"piece {self._next_piece} has {len(piece)} bytes instead of {len(room)}")
         room[:] = piece
+        self._on_piece(self._next_piece, room)
         self._next_piece += 1
         self.received_bytes += len(piece)
 
@@ -189,8 +199,8 @@ class ModelDownload(PieceDownload["Vector"]):
 class StepDownload(PieceDownload[bytes]):
     """A partly downloaded step of a chain whose steps have ``size_bytes``."""
 
-    def __init__(self, digest: bytes, size_bytes: int) -> None:
-        super().__init__(digest)
+    def __init__(self, digest: bytes, size_bytes: int, on_piece: OnPiece = ignore_piece) -> None:
+        super().__init__(digest, on_piece)
         self._size_bytes = size_bytes
 
     def _read_size(self, contents: pieces_pb2.Contents) -> int:

@@ -37,6 +37,9 @@ MAX_OBJECT_BYTES = 1 << 28
 MAX_BLOCK_BYTES = 1 << 26
 """Longest block that a client accepts. 10,000 updates with votes of 100 validators take 45 MB."""
 
+MAX_ATTACHED_BYTES = 64 * 1024
+"""Longest state that comes with a block. Each ledger sends it, so a longer one costs more than its own request."""
+
 MAX_HEIGHT = (1 << 64) - 1
 
 _KEEPALIVE_MS = 20_000
@@ -201,7 +204,7 @@ async def send_object(context: grpc.aio.ServicerContext, response: Callable[...,
     await _require_size(context, len(data), MAX_OBJECT_BYTES, what)
     async with hold_answer(len(data)):
         await send(context, response(contents=pieces_pb2.Contents(size_bytes=len(data))))
-        await _send_pieces(context, response, memoryview(data), first=0)
+        await send_pieces(context, response, memoryview(data), first=0)
 
 
 async def send_model(
@@ -221,7 +224,7 @@ async def send_model(
     data = np.ascontiguousarray(model, dtype="<f4").view(np.uint8).data
     async with hold_answer(size_bytes, is_shared=is_shared):
         await send(context, response(contents=contents))
-        await _send_pieces(context, response, data, first)
+        await send_pieces(context, response, data, first)
 
 
 async def send_step(
@@ -231,19 +234,23 @@ async def send_step(
     require_first(first, count_pieces(len(step)), "piece")
     async with hold_answer(len(step), is_shared=True):
         await send(context, response(contents=pieces_pb2.Contents(size_bytes=len(step))))
-        await _send_pieces(context, response, step, first)
+        await send_pieces(context, response, step, first)
 
 
-async def _send_pieces(
+async def send_pieces(
     context: grpc.aio.ServicerContext, response: Callable[..., Any], data: memoryview, first: int
 ) -> None:
-    """Stream the pieces from ``first`` on. Full pieces are serialised here, with one copy instead of four."""
+    """Stream the pieces from ``first`` on."""
     for start in range(first * PIECE_BYTES, len(data), PIECE_BYTES):
-        piece = data[start : start + PIECE_BYTES]
-        if len(piece) == PIECE_BYTES:
-            await send(context, _compute_prefix(response) + piece)
-        else:
-            await send(context, response(piece=bytes(piece)))
+        await send_piece(context, response, data[start : start + PIECE_BYTES])
+
+
+async def send_piece(context: grpc.aio.ServicerContext, response: Callable[..., Any], piece: memoryview) -> None:
+    """Send one piece. A full one is serialised here, with one copy instead of four."""
+    if len(piece) == PIECE_BYTES:
+        await send(context, _compute_prefix(response) + piece)
+    else:
+        await send(context, response(piece=bytes(piece)))
 
 
 @functools.cache
@@ -330,6 +337,11 @@ class CertifiedBlocks:
         self._wake = asyncio.Event()
         self._changed = asyncio.Event()
 
+    @property
+    def head(self) -> int:
+        """The height of the newest block that the store is known to have."""
+        return self._head
+
     async def watch(self) -> None:
         """Poll the store for its newest height until ``stop`` is called.
 
@@ -349,7 +361,7 @@ class CertifiedBlocks:
             if head > self._head or has_reachability_changed:
                 self._head = max(head, self._head)
                 self._outage = outage
-                self._announce()
+                self.wake_followers()
 
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(POLL_S):
@@ -364,10 +376,12 @@ class CertifiedBlocks:
         """Release all waiting calls."""
         self._stopped = True
         self._wake.set()
-        self._announce()
+        self.wake_followers()
 
-    async def wait_for(self, height: int) -> bool:
+    async def wait_for(self, height: int, or_until: Callable[[], object] = lambda: False) -> bool:
         """Wait until the store has the block at this height. Return False if the server stops first.
+
+        The wait also ends if ``or_until`` returns a true value. It is asked again after each ``wake_followers``.
 
         Raises:
             TransientError: While the store is unreachable, so that the client can switch to another server.
@@ -375,7 +389,7 @@ class CertifiedBlocks:
         while not self._stopped:
             if self._outage is not None:
                 raise self._outage
-            if height <= self._head:
+            if height <= self._head or or_until():
                 return True
             await self._changed.wait()
         return False
@@ -405,6 +419,7 @@ class CertifiedBlocks:
         while len(self._encoded) > CACHED_BLOCKS:
             self._encoded.pop(next(iter(self._encoded)))
 
-    def _announce(self) -> None:
+    def wake_followers(self) -> None:
+        """Let the calls in ``wait_for`` check again whether their wait has ended."""
         self._changed.set()
         self._changed = asyncio.Event()

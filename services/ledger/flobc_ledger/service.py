@@ -132,7 +132,7 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
             annotations=chain.annotations,
             notices=notices,
             floods_path=settings.data / flood_monitor.FILE_NAME,
-            on_step_locked=models.prefetch_step,
+            on_step_locked=partial(models.prefetch_step, on_progress=server.relay_step),
             on_recorded=server.notify,
             on_caught_up=partial(_report_ready, server, loop),
             on_log_issue=partial(issues.update, f"ledger {address}"),
@@ -207,9 +207,9 @@ class LedgerService:
         annotations: Names and sites for messages.
         notices: Receives the notices about trainers after each block.
         floods_path: The file that describes floods of the log. By default, none is written.
-        on_step_locked: Called with the digest of a live round's step when a quorum has computed it (ROUND-14). So the
-            step can travel while the seals do. A single ready is not enough, because its sender could then steer the
-            ledger to itself and keep it waiting.
+        on_step_locked: Called with a live round's height and the digest of its step when a quorum has computed it
+            (ROUND-14). So the step can travel while the seals do. A single ready is not enough, because its sender
+            could then steer the ledger to itself and keep it waiting.
         on_recorded: Called with the height of each block when it is stored.
         on_caught_up: Called once, when all records that the log had at the start have been read.
         on_log_issue: Called with the reason why the log gives no next block, and with None when it has given one.
@@ -228,7 +228,7 @@ class LedgerService:
         annotations: Annotations = NO_ANNOTATIONS,
         notices: CurrentNotices | None = None,
         floods_path: Path | None = None,
-        on_step_locked: Callable[[bytes], None] = lambda _: None,
+        on_step_locked: Callable[[int, bytes], None] = lambda _height, _step: None,
         on_recorded: Callable[[int], None] = lambda _: None,
         on_caught_up: Callable[[], None] = lambda: None,
         on_log_issue: Callable[[str | None], None] = lambda _: None,
@@ -276,7 +276,7 @@ class LedgerService:
         self._follower.subscribe(on_refused=lambda step: self._floods.note("log", step.record, step.broken))
 
         self._reader = TopicReader(
-            log, loop.scheduler, self._on_log, loop.fail, lambda: compute_log_pause_s(self._follower.state)
+            log, loop.scheduler, self._on_log, loop.fail, self._get_log_pause_s, times_round_trips=True
         )
         loop.watchdog.watch("The reader of the log", self._reader.get_progress)
         self._monitor = LogMonitor(
@@ -305,6 +305,9 @@ class LedgerService:
             if self._monitor.has_mismatch:  # its newest checkpoints may follow from the wrong records
                 with suppress(FlobcError):
                     self._pruner.roll_back(self._monitor.first_checked_offset)
+
+    def _get_log_pause_s(self) -> float:
+        return compute_log_pause_s(self._follower.state, self._reader.round_trip_s)
 
     def _start_again(self) -> None:
         """Read the log again from an earlier checkpoint, because the store has lost blocks."""
@@ -374,7 +377,7 @@ class LedgerService:
         model_step = round_after.locked.result.model_step
         if model_step is not None:
             with within(self._traces.readys.get(round_after.height)):
-                self._on_step_locked(model_step)
+                self._on_step_locked(round_after.height, model_step)
 
     def _on_recovery(self, state: ChainState) -> None:
         logger.warning("the log begins again with block %d, because Kafka has lost earlier records", state.height + 1)

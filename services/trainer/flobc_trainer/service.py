@@ -107,10 +107,11 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer | 
         # Connect to the ledgers, from which blocks and models come.
         ledger = LedgerClient(split_addresses(settings.ledgers), settings.build_tls(), reports=loop.connections)
         cleanup.callback(ledger.close)
-        follower = LightFollower(genesis, ledger, loop.scheduler, list_keys_to_follow(chain, trainer_setup.specs))
         saved_model = SavedModelFiles(settings.data / "model")
         model_updater = ModelUpdater(genesis, ledger, saved_model, on_fetch=build_fetch_counter(loop.metrics))
         cleanup.callback(model_updater.save)
+        keys = list_keys_to_follow(chain, trainer_setup.specs)
+        follower = LightFollower(genesis, ledger, loop.scheduler, keys, on_next_step=model_updater.prefetch_step)
 
         # Connect to Kafka, to which the updates go.
         updates_topic = _open_updates_topic(settings, genesis, loop, num_trainers=len(trainer_setup.specs))

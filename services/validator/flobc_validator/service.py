@@ -595,7 +595,7 @@ class ValidatorService:
         )
 
         self._log_reader = TopicReader(
-            parts.topics.log, loop.scheduler, self._on_log, loop.fail, lambda: compute_log_pause_s(self.state)
+            parts.topics.log, loop.scheduler, self._on_log, loop.fail, self._get_log_pause_s, times_round_trips=True
         )
         self._updates_reader = TopicReader(
             parts.topics.updates, loop.scheduler, self._receiver.take, loop.fail, self._get_updates_pause_s
@@ -772,6 +772,9 @@ class ValidatorService:
 
         has_free_place = follower.count_waiting(Join) < count_free_places(follower.state)
         return has_free_place and not follower.is_waiting(Join, request.trainer)
+
+    def _get_log_pause_s(self) -> float:
+        return compute_log_pause_s(self.state, self._log_reader.round_trip_s)
 
     def _get_updates_pause_s(self) -> float:
         """Return the pause between two reads of the updates topic. Any thread may call this."""

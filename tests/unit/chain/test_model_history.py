@@ -61,10 +61,10 @@ def test_only_steps_arrive_and_the_stores_stay_bounded(codec: str, interval: int
 def test_a_prefetched_step_is_fetched_once_and_stored_only_if_a_block_names_it() -> None:
     ledger = Ledger()
     header = ledger.chain.grow()
-    ledger.history.prefetch_step(header.model_step)
+    ledger.history.prefetch_step(header.height, header.model_step)
     assert not ledger.stores.steps.has(header.model_step)
     ledger.record(header)
-    ledger.history.prefetch_step(digest("a step that no block names"))
+    ledger.history.prefetch_step(header.height + 1, digest("a step that no block names"))
     ledger.play(1)
     assert ledger.chain.sent == ["model", "step", "step"]
     assert len(ledger.stores.steps._values) == 2

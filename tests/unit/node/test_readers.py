@@ -10,9 +10,10 @@ import pytest
 
 from flobc.errors import DataError, FlobcError, TransientError
 from flobc.node.schedulers import WallScheduler
-from flobc.node.topic_threads import MAX_WAITING_BATCHES, TopicReader, merge_garbage
+from flobc.node.topic_threads import MAX_WAITING_BATCHES, TopicReader, compute_log_pause_s, merge_garbage
 from flobc.ports.topics import FRAME_BYTES, Entry
 from flobc.protocol.messages import UpdateChunk, encode_record
+from tests.support.dialogue import Chain
 from tests.support.hand_scheduler import HandScheduler
 from tests.support.memory_topics import MemoryBroker, MemoryTopic
 from tests.support.waiting import PATIENCE_S
@@ -131,6 +132,29 @@ def test_a_permanent_error_is_reported_on_the_loop_and_ends_the_reader(scheduler
     reading.reader.stop(PATIENCE_S)
     assert reading.entries == []
     assert len(reading.failures) == 1
+
+
+def test_round_trips_are_timed_ever_more_rarely(scheduler: WallScheduler) -> None:
+    timed_after: list[int] = []
+
+    class TimedTopic(CountedTopic):
+        def ends(self) -> dict[int, int]:
+            timed_after.append(self.reads)
+            if self.reads == 1:
+                raise TransientError("a partition has no leader", PATIENCE_S)
+            return {}
+
+    reader = TopicReader(TimedTopic(), scheduler, lambda _: None, print, times_round_trips=True)
+    reader.start({0: 0})
+    scheduler.run_until(lambda: len(timed_after) >= 5)
+    reader.stop(PATIENCE_S)
+    assert timed_after[:5] == [1, 2, 4, 8, 16]
+    assert reader.round_trip_s > 0
+
+
+@pytest.mark.parametrize(("validators", "round_trip_s", "pause_s"), [(4, 0.09, 0.03), (1, 0.09, 0), (4, 60, 0.1)])
+def test_a_distant_reader_pauses_for_the_rest_of_a_quorum(validators: int, round_trip_s: float, pause_s: float) -> None:
+    assert compute_log_pause_s(Chain(validators).state, round_trip_s) == pytest.approx(pause_s)
 
 
 def test_a_busy_loop_causes_backpressure() -> None:

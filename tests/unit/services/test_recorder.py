@@ -96,7 +96,7 @@ class Simulation:
     def get_model(self, digest: bytes) -> NDArray[np.float32] | None:
         return self._fetch(digest, HELD.vectors)
 
-    def get_step(self, digest: bytes, size_bytes: int) -> bytes | None:
+    def get_step(self, digest: bytes, size_bytes: int, on_piece: object = None) -> bytes | None:
         return self._fetch(digest, HELD.steps)
 
     def _fetch(self, digest: bytes, held: dict[bytes, Any]) -> Any:
@@ -207,10 +207,11 @@ def test_a_running_ledger_learns_each_step_from_the_locked_round_before_its_bloc
     simulation = Simulation(LONG)
     announced: list[tuple[int, bytes]] = []
 
-    def note(step: bytes) -> None:
+    def note(height: int, step: bytes) -> None:
         state = service._follower.state
         assert len(state.closed.readys) >= get_quorum(len(state.validators))
-        announced.append((state.height + 1, step))
+        assert height == state.height + 1
+        announced.append((height, step))
 
     with hand_loop() as loop:
         service, _ = build_service(simulation, loop, on_step_locked=note)

@@ -48,16 +48,24 @@ class ListBlocksResponse(_message.Message):
     def __init__(self, blocks: _Optional[_Iterable[bytes]] = ..., next_height: _Optional[int] = ...) -> None: ...
 
 class FollowRequest(_message.Message):
-    __slots__ = ("from_height",)
+    __slots__ = ("from_height", "for_trainer", "keys")
     FROM_HEIGHT_FIELD_NUMBER: _ClassVar[int]
+    FOR_TRAINER_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
     from_height: int
-    def __init__(self, from_height: _Optional[int] = ...) -> None: ...
+    for_trainer: bool
+    keys: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, from_height: _Optional[int] = ..., for_trainer: _Optional[bool] = ..., keys: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class FollowResponse(_message.Message):
-    __slots__ = ("block",)
+    __slots__ = ("block", "state", "next_step")
     BLOCK_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    NEXT_STEP_FIELD_NUMBER: _ClassVar[int]
     block: bytes
-    def __init__(self, block: _Optional[bytes] = ...) -> None: ...
+    state: bytes
+    next_step: bytes
+    def __init__(self, block: _Optional[bytes] = ..., state: _Optional[bytes] = ..., next_step: _Optional[bytes] = ...) -> None: ...
 
 class GetModelRequest(_message.Message):
     __slots__ = ("digest", "height", "first_piece")

@@ -1,0 +1,55 @@
+"""Decide which ledger's announcement of the next step a follower acts on (CHAIN-65)."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+
+from flobc.adapters.grpc.connections import Connections
+from flobc.protocol.blocks import Header
+
+DISTRUST_BLOCKS = 100
+"""A ledger whose announcement was false is ignored for this many blocks. Not for ever, because an honest one can be
+wrong if Kafka loses the log."""
+
+
+class StepAnnouncements:
+    """Passes on one announcement for each block, and checks it against that block. Thread-safe.
+
+    Nothing proves an announcement, so a false one costs the download of a step. Only the ledger that is asked first is
+    heard, because the others may know of a step before that one can send it.
+
+    Args:
+        servers: The ledgers.
+        height: The first block that the follower will get.
+        on_step: Called with a block's height and the digest of the step that it is said to name.
+    """
+
+    def __init__(self, servers: Connections, height: int, on_step: Callable[[int, bytes], None]) -> None:
+        self._servers = servers
+        self._on_step = on_step
+
+        self._lock = threading.Lock()
+        self._next_height = height
+        self._unchecked: dict[int, tuple[str, bytes]] = {}  # the ledger's address and the digest, by height
+
+    def add(self, address: str, height: int, digest: bytes) -> None:
+        """Take a ledger's announcement for the next block of its stream."""
+        ignored_until = self._servers.ignored_until_height
+        heard = next((each for each, _ in self._servers.list_servers() if ignored_until.get(each, 0) < height), None)
+
+        with self._lock:
+            if address != heard or height < self._next_height or height in self._unchecked:
+                return
+            self._unchecked[height] = (address, digest)
+        self._on_step(height, digest)
+
+    def check(self, header: Header) -> None:
+        """Compare the next certified block with its announcement, and report a ledger that has made a false one."""
+        with self._lock:
+            self._next_height = header.height + 1
+            address, digest = self._unchecked.pop(header.height, ("", header.model_step))
+
+        if digest != header.model_step:
+            self._servers.ignored_until_height[address] = header.height + DISTRUST_BLOCKS
+            self._servers.report(address, "wrong", f"It announced another step than block {header.height} names.")
