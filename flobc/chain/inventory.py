@@ -22,7 +22,7 @@ _BOOKKEEPING = re.compile(
     r"""(.*/)?(
         [^./]+                                                  # no suffix, such as a log
         | (nodes|kafka|redis|keys|data|initial|best|traces)/    # a system's folders, which are named as a whole
-        | [^/]+\.(block|model|payload|state|key|log|end|sig)
+        | [^/]+\.(block|model|payload|state|step|seal|plan|key|log|end|sig)
         | (settings|task|encoding|masks|sites|site_nodes|shards|system|manifest|tests|secrets|study|flobc-results)\.json
         | rounds\.jsonl | machines\.txt | scenario\.yaml | common-examples\.npz
         | \.[^/]+ | \.git/.+                                    # hidden files of other tools

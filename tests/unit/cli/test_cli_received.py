@@ -186,6 +186,12 @@ def test_invalid_study_cannot_pass_as_a_chain_with_a_forged_page(study, layout, 
         verify(path)
 
 
+def test_a_runs_own_files_are_not_in_the_verdict(tmp_path):
+    """CHAIN-60."""
+    run(task=SHIPPED, trainers=2, validators=1, rounds=2, workers=1, directory=tmp_path / "run")
+    assert "verified yes" in run_command(f"verify {tmp_path / 'run'}")
+
+
 def test_a_further_page_is_in_the_verdict_whatever_else_is_unchecked(study):
     """CHAIN-60."""
     assert "verified yes" in run_command("verify study")
