@@ -16,6 +16,7 @@ from flobc.adapters.filesystem.decryption_key_store import StoredSecrets
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals
 from flobc.chain.run_directory import read_release
+from flobc.chain.validator_journal import ValidatorModels
 from flobc.errors import DataError, RemoteProtocolError, UsageError
 from flobc.ports.stores import Payload
 from flobc.protocol.best_model import BestModel
@@ -183,11 +184,11 @@ def load_best(root: Path) -> BestModel | None:
         raise DataError(f"The file {root / _BEST_HEADERS} is damaged ({error}); delete it.") from error
 
 
-def find_model(root: Path, digest: bytes) -> Vector | None:
+def find_model(root: Path, genesis: Genesis, digest: bytes) -> Vector | None:
     """Return the first model, the best one or one that a validator has stored, of shape (D,), or None."""
-    folders = [root / "initial", root / _BEST_MODELS, *sorted(root.glob("nodes/validator-*/models"))]
-    for folder in folders:
-        model = FileModels(folder).get(digest)
+    validators = [ValidatorModels(folder, genesis) for folder in sorted(root.glob("nodes/validator-*"))]
+    for store in (FileModels(root / "initial"), FileModels(root / _BEST_MODELS), *validators):
+        model = store.get(digest)
         if model is not None:
             return model
     return None

@@ -285,8 +285,6 @@ class ModelHistory:
         if path is None or model is None:
             return None
 
-        # The store owns the snapshot's array. So the first step allocates a new one, which later steps overwrite.
-        out = None
         for entry in path.entries:
             if entry.step is None:
                 continue
@@ -294,7 +292,7 @@ class ModelHistory:
             if step is None:
                 return None
             try:
-                model = out = self._coding.apply(model, step, out)
+                self._coding.apply(model, step, out=model)
             except PayloadFault as fault:
                 raise DataError(f"The step of block {entry.height} is damaged ({fault}).") from fault
 

@@ -127,7 +127,7 @@ def open_rebuild_source(path: Path) -> ChainReader:
     return open_kafka_log(
         KafkaSettings(plan.kafka, "rebuild"),
         genesis,
-        fetch_model=lambda digest: find_model(path, digest),
+        fetch_model=lambda digest: find_model(path, genesis, digest),
         fetch_checkpoint=fetch_checkpoint,
         best=load_best(path),
     )

@@ -6,7 +6,8 @@ optimiser then computes a target model from this aggregate. The codec encodes th
 next model is the parent plus this step. The result depends on these inputs alone, so every validator computes the same
 digests, and a verifier can repeat the computation years later.
 
-Aggregation decodes the updates chunk by chunk. So the memory that it needs hardly depends on their number.
+Aggregation takes two passes over the coordinates. The first decodes the updates chunk by chunk and combines them, so
+the memory that it needs hardly depends on their number. The second does all the rest (``step_computation.py``).
 """
 
 from __future__ import annotations
@@ -14,7 +15,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import NamedTuple
 
 import numpy as np
@@ -27,15 +27,18 @@ from flobc.node.masked_updates import apply_masked_sum, find_masked_coding, vali
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.plugin_calls import PluginAggregator, PluginRound
 from flobc.node.round_results import Summand, WeightedUpdate, build_rule_spec
+from flobc.node.step_computation import LoadedOptimizer, StateMemory, compute_step
 from flobc.numerics.aggregation.rules import RuleResult, apply_rule, is_sum
 from flobc.numerics.aggregation.weighted_mean import PartialSums, mean_of_sums
 from flobc.numerics.codecs.chunking import EncodedSource, decode_chunks, decode_update
 from flobc.numerics.codecs.quantization import compute_norm
-from flobc.numerics.flat_vectors import NO_SUM, BaseModel, Entries, UpdateRows, tabulate
+from flobc.numerics.directions import Reference
+from flobc.numerics.flat_vectors import NO_SUM, BaseModel, UpdateRows, tabulate
 from flobc.numerics.masked_vectors import MaskedCoding
-from flobc.numerics.numba_support import Float32s, Float64s, checked
-from flobc.numerics.server_optimizers import Moments, OptimizerSpec, apply_optimizer
+from flobc.numerics.numba_support import Float64s
+from flobc.numerics.server_optimizers import Moments, OptimizerSpec
 from flobc.numerics.shares import Mixture, RuleSpec, mix_by_norms
+from flobc.numerics.thread_pool import for_each
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import Body, Header
 from flobc.protocol.genesis import Genesis
@@ -46,10 +49,6 @@ from flobc.protocol.params import PICO, RULES, ChainParams, OptimizerParams
 from flobc.protocol.score_by_loss_or_accuracy import find_probe_shift
 
 ReadUpdate = Callable[[bytes, UpdateHeader], Sequence[bytes]]
-RecallEntries = Callable[[int, Callable[[], Entries | None]], Entries | None]
-"""A cache: it gets the index of a chunk, and a function that decodes its entries if they are not known."""
-RecallRows = Callable[[int, int, Callable[[], Sequence[Float32s]]], Sequence[Float32s]]
-"""The same for a block of dense updates. It also gets the position of the first one."""
 
 _CACHED_NUMBERS = 1 << 19
 """This many numbers of updates are decoded at a time for dot products. They then stay in the processor's cache."""
@@ -70,6 +69,7 @@ class Aggregated:
     Attributes:
         result: What a ready and a block say about it.
         vectors: The next model, the moments, the residual and the pages of a plug-in (float32[D] each), by digest.
+            The moments and the residual are missing if only their digests were asked for.
         step: The encoded step from the parent to the next model.
     """
 
@@ -161,50 +161,40 @@ class UpdateEngine:
             return CheckedPayload(None, Fault.NORM_MISMATCH)
         return CheckedPayload(candidate, Fault.NONE)
 
-    def multiply(
-        self,
-        headers: Sequence[UpdateHeader],
-        read: ReadUpdate,
-        directions: Sequence[Vector],
-        recall_entries: RecallEntries = lambda _index, decode: decode(),
-        recall_rows: RecallRows = lambda _index, _first, decode: decode(),
-    ) -> Float64s:
-        """Return the dot product of each accepted update with each direction. This is not exact; it serves scoring.
+    def multiply(self, headers: Sequence[UpdateHeader], read: ReadUpdate, reference: Reference) -> Float64s:
+        """Return the dot products of accepted updates with a reference. This is not exact; it serves scoring.
 
-        No update is decoded as a whole.
+        Neither an update nor the reference is decoded as a whole.
 
         Args:
             headers: The updates.
             read: Returns the readable chunks of one of them.
-            directions: Vectors with one number for each trained parameter.
-            recall_entries: A cache for the decoded entries of sparse updates. By default, nothing is cached.
-            recall_rows: The same for blocks of dense updates.
+            reference: Gives one or two vectors.
 
         Returns:
-            The products, of shape (updates, directions).
+            The products, of shape (updates, vectors).
 
         Raises:
             LocalProtocolError: If a payload is faulty.
         """
-        directions = [checked(direction, np.float32, self.layout.trained, "direction") for direction in directions]
-        products = np.zeros((len(headers), len(directions)))
         positions = range(len(headers))
         block_size = max(1, _CACHED_NUMBERS // min(self.layout.size, self.genesis.model.chunk_size))
 
+        def multiply_chunk(index: int) -> Float64s:
+            start, stop = source.parts[index]
+            parts = reference.read(start, stop)
+            entries = source.read_entries(index, positions)
+            if entries is not None:  # a sparse chunk
+                return np.column_stack([entries.multiply(part, start) for part in parts])
+
+            # A dense chunk is decoded for a few updates at a time, so that they stay in the processor's cache.
+            blocks = (source.read(index, positions[first : first + block_size]) for first in positions[::block_size])
+            with np.errstate(all="ignore"):
+                return np.array([[row.dot(part) for part in parts] for rows in blocks for row in rows], np.float64)
+
         with _requiring_no_fault():
             source = EncodedSource([read(header.update_id, header) for header in headers], *self._coding, caches=False)
-            for index, (start, stop) in enumerate(source.parts):
-                entries = recall_entries(index, partial(source.read_entries, index, positions))
-                if entries is not None:  # a sparse chunk
-                    products += np.column_stack([entries.multiply(direction) for direction in directions])
-                    continue
-
-                # A dense chunk is decoded for a few updates at a time, so that they stay in the processor's cache.
-                direction_parts = [direction[start:stop] for direction in directions]
-                for block_start in positions[::block_size]:
-                    block = slice(block_start, block_start + block_size)
-                    rows = recall_rows(index, block_start, partial(source.read, index, positions[block]))
-                    products[block] += [[row[: len(part)].dot(part) for part in direction_parts] for row in rows]
+            products: Float64s = np.sum(for_each(range(len(source.parts)), multiply_chunk), axis=0)
         return products
 
     def aggregate(
@@ -214,8 +204,10 @@ class UpdateEngine:
         parent: Vector,
         state: OptimizerState | None,
         sources: Sources,
+        *,
+        state_memory: StateMemory = StateMemory.NEW,
     ) -> Aggregated:
-        """Apply a round's updates to its parent model (AGG). No argument is changed.
+        """Apply a round's updates to its parent model (AGG).
 
         Args:
             params: The round's params, which name the aggregation rule and the server optimiser.
@@ -224,6 +216,7 @@ class UpdateEngine:
             state: The state from which the server optimiser continues. If it is None, the target is the plain
                 aggregate, and the next state is the one before the first step (AGG-45).
             sources: Where to read the updates, the moments and the residual.
+            state_memory: Where the new moments and the new residual go. By default, no argument is changed.
 
         Returns:
             The round's result, with the vectors and the step whose digests it has.
@@ -239,42 +232,20 @@ class UpdateEngine:
             rule = replace(rule, plugin=plugin)
 
         plain_aggregate = self._combine(rule, inputs, parent, sources)
-        target = plain_aggregate.model
-
-        # The server optimiser changes ``target`` in place.
-        # No variable holds an old moment or residual, so that each is freed before the next one is loaded.
-        moments = Moments()
-        if state is not None:
-            optimizer = build_optimizer(params.optimizer)
-            moments = apply_optimizer(optimizer, parent, target, _load_moments(state, sources), self.layout)
-
-        # The next model is the parent plus the encoded step, because that is all that other nodes receive.
-        step, residual = self.steps.encode(target, parent, _load_residual(state, sources))
-        model = self.steps.apply(parent, step, target)
-
-        vectors: dict[bytes, Vector] = {}
-
-        def add(vector: Vector) -> bytes:
-            """Collect a vector of the result in ``vectors``, and return its digest."""
-            digest = self.compute_digest(vector)
-            vectors[digest] = vector
-            return digest
-
-        page_digests = () if plugin is None else tuple(map(add, plugin.pages))
-        model_digest = add(model)
-        moment_digests = tuple(map(add, moments.vectors))
-        residual_digest = None if residual is None or state is None else add(residual)
+        start = None if state is None else _load_state(params, state, sources)
+        step = compute_step(self.steps, parent, plain_aggregate.model, start, state_memory)
+        pages = [] if plugin is None else [(self.compute_digest(page), page) for page in plugin.pages]
 
         result = RoundResult(
-            model=model_digest,
-            optimizer=OptimizerState(moments.steps, moment_digests, residual_digest),
+            model=step.model,
+            optimizer=step.state,
             rule=plain_aggregate.shares.rule_used,
             shares=plain_aggregate.shares.values,
             treatments=tuple(Treatment[name.upper()] for name in plain_aggregate.shares.treatments),
-            model_step=compute_step_digest(step),
-            rule_state=page_digests,
+            model_step=compute_step_digest(step.encoded),
+            rule_state=tuple(digest for digest, _ in pages),
         )
-        return Aggregated(result, vectors, step)
+        return Aggregated(result, dict(pages) | step.vectors, step.encoded)
 
     def _combine(
         self, rule: RuleSpec, inputs: Sequence[WeightedUpdate], parent: Vector, sources: Sources
@@ -380,9 +351,7 @@ def _add_masked(
     return RuleResult(model, _mix(rule, inputs).get_shares())
 
 
-def _load_moments(state: OptimizerState, sources: Sources) -> Moments:
-    return Moments(state.steps, tuple(map(sources.load, state.moments)))
-
-
-def _load_residual(state: OptimizerState | None, sources: Sources) -> Vector | None:
-    return None if state is None or state.residual is None else sources.load(state.residual)
+def _load_state(params: ChainParams, state: OptimizerState, sources: Sources) -> LoadedOptimizer:
+    moments = Moments(state.steps, tuple(map(sources.load, state.moments)))
+    residual = None if state.residual is None else sources.load(state.residual)
+    return LoadedOptimizer(build_optimizer(params.optimizer), moments, residual)

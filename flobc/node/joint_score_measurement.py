@@ -23,6 +23,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from typing import NamedTuple
 
 import numpy as np
 
@@ -36,11 +37,12 @@ from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.learning.task_api.validation_budget import count_reference_steps, get_sample_size, sample_evenly
 from flobc.node.aggregation import Aggregated
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_metric
-from flobc.node.mapped_vectors import release
 from flobc.node.novelty import PublicDirections
 from flobc.node.reference_data import ReferenceData
 from flobc.node.seeds import derive_seed
+from flobc.numerics.directions import Direction, Reference, build_zero_direction, find_direction, sketch_sum
 from flobc.numerics.numba_support import Float64s
+from flobc.numerics.thread_pool import spread
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import encode_loss
 from flobc.protocol.messages import Measurement
@@ -52,11 +54,24 @@ REFERENCE_EXAMPLES = 512
 logger = logging.getLogger(__name__)
 
 
+class _Start(NamedTuple):
+    """A block's model of shape (D,) with its digest, its height, and the encoded training settings in force."""
+
+    digest: bytes
+    model: Vector
+    height: int
+    training: str
+
+    @property
+    def key(self) -> bytes:
+        return self.digest + self.height.to_bytes(8) + self.training.encode()
+
+
 class References:
     """Trains models on one validator's shard. A round's model is the next parent, so the last results are kept.
 
     Args:
-        engine: Has the task, and holds the results between their uses.
+        engine: Has the task.
         shard: The validator's examples, on which it trains.
         evaluated: The part of the shard on which it measures losses.
         public: Removes what is public from a reference.
@@ -85,39 +100,44 @@ class References:
 
         self._needs_all_steps = False
         self._states_filled_losses = self.data.has_common_examples
-        self._directions: ByteBoundedMemo[Vector] = ByteBoundedMemo(2, lambda _: 1)
+        self._directions: ByteBoundedMemo[Direction] = ByteBoundedMemo(2, lambda _: 1)
         self._common_sketches: ByteBoundedMemo[Vector] = ByteBoundedMemo(2, lambda _: 1)
         self._filled_losses: ByteBoundedMemo[float] = ByteBoundedMemo(2, lambda _: 1)
         self._constant_loss: float | None = None
 
-    def get_direction(self, digest: bytes, model: Vector, height: int, training: str) -> Vector:
-        """Return the direction in which training moves the model of a block.
+    def build(self, duty: Assess, built: Aggregated) -> Reference:
+        """Return the reference of a pass, whose model is in ``built``.
 
-        Args:
-            digest: The model's digest.
-            model: Its values, of shape (D,).
-            height: The height of its block, which selects the learning rate.
-            training: The encoded training settings in force.
-
-        Returns:
-            A vector of length 1 over the trained parameters, or zeros if the training gives no direction.
+        It is the sum of the directions in which training moves the parent and that model. It has no new part if the
+        validator does not know all public directions.
         """
-        key = digest + height.to_bytes(8)
-        train = partial(self._train, model, height, training, derive_seed(0, "reference", key.hex()))
-        return self._directions.get(key + training.encode(), lambda: self._engine.hold(train()))
+        parent = _Start(duty.parent.model, self._engine.get_model(duty.parent.model), duty.parent.height, duty.training)
+        new_model = _Start(built.result.model, built.model, duty.scoring.height, duty.training)
+        # Older directions are freed before any training.
+        self._directions.drop(lambda key: key not in (parent.key, new_model.key))
 
-    def list_common_sketches(self, digest: bytes, model: Vector, height: int, training: str) -> list[Vector]:
-        """Return the sketch of how training on the common examples alone moves a model, or none without such examples.
+        public_sketches = self.public.list_steps(duty)
+        if public_sketches is not None and self._common_examples is not None:
+            public_sketches += [self._get_common_sketch(self._common_examples, start) for start in (parent, new_model)]
 
-        The arguments are those of ``get_direction``. Examples that this validator refuses count too: they are public.
+        # Both directions are needed. Training from the parent alone cannot show that an update overshoots. Training
+        # from the round's model alone would let attackers choose where it starts: they can reverse the first step of a
+        # network, and training then continues in their direction.
+        directions = [self._directions.get(start.key, partial(self._train, start)) for start in (parent, new_model)]
+        return Reference(directions, self.public.sketcher, public_sketches)
+
+    def _get_common_sketch(self, common: Examples, start: _Start) -> Vector:
+        """Return the sketch of how training on the common examples alone moves a model.
+
+        Examples that this validator refuses count too: they are public.
         """
-        if self._common_examples is None:
-            return []
 
-        key = digest + height.to_bytes(8) + training.encode()
-        train = partial(self._train_on_common, self._common_examples, model, height, training)
-        get_direction = partial(self._engine.common_directions.get, key, train)
-        return [self._common_sketches.get(key, lambda: self.public.sketcher.sketch(get_direction()))]
+        def compute() -> Vector:
+            direction = self._engine.common_directions.get(start.key, partial(self._train_on_common, common, start))
+            sketch, _ = sketch_sum([direction], self.public.sketcher)
+            return sketch
+
+        return self._common_sketches.get(start.key, compute)
 
     def list_filled_losses(self, models: Sequence[tuple[bytes, Vector]]) -> list[float]:
         """Return the losses of models, each with its digest, on a fixed sample of the filled shard (JOINT-3).
@@ -177,25 +197,26 @@ class References:
         self._constant_loss = loss
         return loss
 
-    def _train(self, model: Vector, height: int, training: str, seed: int) -> Vector:
-        """Train ``model`` briefly on the validator's examples, and return the direction of ``get_direction``.
+    def _train(self, start: _Start) -> Direction:
+        """Return the direction in which a brief training on the validator's examples moves a model.
 
         If the task's training fails, this returns zeros, which give every update the score 0.
         """
-        whole_round = self._get_settings(height, training)
+        whole_round = self._get_settings(start)
+        seed = derive_seed(0, "reference", (start.digest + start.height.to_bytes(8)).hex())
         try:
             sample = self.data.draw(self._count_reference_examples(), seed)
-            return self._train_within_budget(model, sample, whole_round, seed)
+            return self._train_within_budget(start.model, sample, whole_round, seed)
         except (TransientError, WorkerDied):
             raise
         except Exception as error:  # a user's task may raise anything; the losses still count, and the round continues
             logger.warning("A validator cannot train on its shard, so it gives every update the score 0: %s", error)
-            return np.zeros(self._engine.coding.layout.trained, np.float32)
+            return build_zero_direction(self._engine.coding.layout.trained)
 
-    def _train_on_common(self, common: Examples, model: Vector, height: int, training: str) -> Vector:
-        """Return the direction in which a trainer with only the common examples would move ``model``, or zeros."""
-        whole_round = self._get_settings(height, training)
-        seed = derive_seed(0, "common", height)
+    def _train_on_common(self, common: Examples, start: _Start) -> Direction:
+        """Return the direction in which a trainer with only the common examples would move a model, or zeros."""
+        whole_round = self._get_settings(start)
+        seed = derive_seed(0, "common", start.height)
 
         # A validator trains for one epoch, so the examples are repeated about as often as a trainer would see them.
         # Each must count equally, because training on the others would pass as new.
@@ -207,21 +228,21 @@ class References:
             whole_round = replace(whole_round, batch_size=batch_size)
 
         try:
-            return self._train_within_budget(model, common[rows], whole_round, seed)
+            return self._train_within_budget(start.model, common[rows], whole_round, seed)
         except (TransientError, WorkerDied):
             raise
         except Exception as error:  # a user's task may raise anything for examples of another form
             logger.warning("A validator cannot train on the common examples, so they count as new: %s", error)
-            return np.zeros(self._engine.coding.layout.trained, np.float32)
+            return build_zero_direction(self._engine.coding.layout.trained)
 
-    def _get_settings(self, height: int, training: str) -> TrainSettings:
+    def _get_settings(self, start: _Start) -> TrainSettings:
         """Return the settings of a trainer's whole round."""
         # The learning rate of a private chain is meant for clipped gradients, and a validator does not clip.
         is_private = self._engine.genesis.params.privacy.noise
-        whole_round = self._engine.task.default_settings if is_private else decode_train_settings(training)
-        return replace(whole_round.at_round(height), round=0)  # no task needs to know the round for this
+        whole_round = self._engine.task.default_settings if is_private else decode_train_settings(start.training)
+        return replace(whole_round.at_round(start.height), round=0)  # no task needs to know the round for this
 
-    def _train_within_budget(self, model: Vector, shard: Examples, whole_round: TrainSettings, seed: int) -> Vector:
+    def _train_within_budget(self, model: Vector, shard: Examples, whole_round: TrainSettings, seed: int) -> Direction:
         """Return the direction from a training that is as short as this validator's budget requires."""
         settings = whole_round
         if has_capability(self._engine.task, ProcessTask) and settings.steps:
@@ -234,24 +255,23 @@ class References:
 
     def _train_on_shard(
         self, model: Vector, shard: Examples, settings: TrainSettings, whole_round: TrainSettings, seed: int
-    ) -> Vector:
+    ) -> Direction:
         """Return the direction from one training on the shard, or from two if the optimiser is Adam.
 
         ``settings`` may have fewer steps than a trainer's round. If those steps do not move the model, the training is
         repeated with the settings of the ``whole_round``.
         """
         direction = self._compute_direction(model, shard, settings, seed)
-        if settings != whole_round and not direction.any():  # a script's warm-up may begin at the rate 0
+        if settings != whole_round and direction.is_zero:  # a script's warm-up may begin at the rate 0
             return self._compute_direction(model, shard, whole_round, seed)
         if settings.optimizer == "sgd" or _has_own_loop(self._engine.task):
             return direction
 
         # Adam moves all coordinates about equally far. So it hardly shows harm in the few where the loss is steep,
         # such as a classifier's head. At Adam's learning rate, SGD only adds up gradients, which show it.
-        direction += self._compute_direction(model, shard, _to_plain_sgd(settings), seed)
-        return _normalize(direction)
+        return direction + self._compute_direction(model, shard, _to_plain_sgd(settings), seed)
 
-    def _train_once(self, model: Vector, sample: Examples, settings: TrainSettings, seed: int) -> Vector:
+    def _train_once(self, model: Vector, sample: Examples, settings: TrainSettings, seed: int) -> Direction:
         """Return the direction from a single pass over ``sample``."""
         if _has_own_loop(self._engine.task):
             return self._run_own_loop(model, sample, settings, seed)
@@ -259,22 +279,20 @@ class References:
             return self._compute_direction(model, sample, settings, seed)
 
         # Adam's first step is the sign of the gradient, so one pass gives both parts of the direction.
-        direction = self._compute_direction(model, sample, _to_plain_sgd(settings), seed)
-        direction += _normalize(np.sign(direction))
-        return _normalize(direction)
+        return self._compute_direction(model, sample, _to_plain_sgd(settings), seed, adds_signs=True)
 
-    def _run_own_loop(self, model: Vector, sample: Examples, settings: TrainSettings, seed: int) -> Vector:
+    def _run_own_loop(self, model: Vector, sample: Examples, settings: TrainSettings, seed: int) -> Direction:
         """Return the direction from the task's own loop: after one pass, or after all steps if that moves nothing."""
         if not self._needs_all_steps:
             # One pass may be too short for the user's loop. These errors arise if the loop then takes no step, or if
             # its schedule of learning rates needs more steps.
             with suppress(UsageError, ArithmeticError, ValueError):
                 direction = self._compute_direction(model, sample, _limit_to_epoch(settings, len(sample)), seed)
-                if direction.any():
+                if not direction.is_zero:
                     return direction
 
         direction = self._compute_direction(model, sample, settings, seed)
-        if direction.any() and not self._needs_all_steps:
+        if not direction.is_zero and not self._needs_all_steps:
             self._needs_all_steps = True
             logger.warning(
                 "The task's loop learns nothing from one pass over %d examples, so a validator takes as many steps as "
@@ -283,9 +301,13 @@ class References:
             )
         return direction
 
-    def _compute_direction(self, model: Vector, examples: Examples, settings: TrainSettings, seed: int) -> Vector:
-        change = train_briefly(self._engine.task, model, examples, settings, seed)
-        return _normalize(change[: self._engine.coding.layout.trained])
+    def _compute_direction(
+        self, model: Vector, examples: Examples, settings: TrainSettings, seed: int, *, adds_signs: bool = False
+    ) -> Direction:
+        size = self._engine.coding.layout.trained
+        trained = train_briefly(self._engine.task, model, examples, settings, seed)
+        with spread():
+            return find_direction(model[:size], trained[:size], adds_signs=adds_signs)
 
 
 def _to_plain_sgd(settings: TrainSettings) -> TrainSettings:
@@ -295,17 +317,6 @@ def _to_plain_sgd(settings: TrainSettings) -> TrainSettings:
 def _limit_to_epoch(settings: TrainSettings, examples: int) -> TrainSettings:
     batches = math.ceil(examples / settings.batch_size)
     return replace(settings, steps=min(settings.steps, batches)) if settings.steps else replace(settings, epochs=1)
-
-
-def _normalize(change: Vector) -> Vector:
-    """Scale a vector to the length 1 in place, and return it. Return zeros if it has no direction."""
-    with np.errstate(all="ignore"):
-        length = np.linalg.norm(change)
-    if not 0 < length < np.inf:
-        return np.zeros(len(change), np.float32)
-
-    change /= length
-    return change
 
 
 def _has_own_loop(task: Task) -> bool:
@@ -327,8 +338,7 @@ def assess(
         references: Trains on the validator's shard.
         evaluate: Returns the result and the chain's metric of a model, given with its digest, on the validator's shard.
             It may remember results, because the round's model is the next round's parent.
-        cosines: Those of the scored updates with ``find_directions``, of shape (updates, directions), if workers have
-            computed them.
+        cosines: The result of ``engine.compute_cosines`` for the scored updates, if workers have computed it.
 
     Raises:
         NotFoundError: If a payload, the parent model or one of its moments is not available.
@@ -346,11 +356,9 @@ def assess(
         [(duty.parent.model, parent), (aggregated.result.model, aggregated.model)]
     )
 
-    scores: tuple[int, ...] = ()
-    novelties: tuple[int, ...] = ()
-    if scoring.body.scored:
-        directions = find_directions(engine, duty, references, aggregated)
-        scores, novelties = _score_updates(engine, duty, directions, cosines)
+    if cosines is None and scoring.body.scored:
+        cosines = engine.compute_cosines(scoring.scored_headers, references.build(duty, aggregated))
+    scores, novelties = ((), ()) if cosines is None else _encode_cosines(cosines)
 
     return Measurement(
         parent=encode_loss(parent_evaluation.loss),
@@ -363,61 +371,14 @@ def assess(
     )
 
 
-def find_directions(engine: LearningEngine, duty: Assess, references: References, built: Aggregated) -> list[Vector]:
-    """Return the directions with which the updates of a pass are compared.
-
-    The first is the reference: the sum of the directions in which the validator's own training moves the parent model
-    and the round's model (``built``). The second is the reference without the public directions. It is missing if
-    the validator does not know them all.
-    """
-    scoring = duty.scoring
-    parent = engine.get_model(duty.parent.model)
-
-    # The sketches come first, so that the vectors from which they are made are not in memory with the reference.
-    public_sketches = references.public.list_steps(duty)
-    if public_sketches is not None:
-        public_sketches += references.list_common_sketches(duty.parent.model, parent, duty.parent.height, duty.training)
-        public_sketches += references.list_common_sketches(
-            built.result.model, built.model, scoring.height, duty.training
-        )
-
-    # Both directions are needed. Training from the parent alone cannot show that an update overshoots. Training from
-    # the round's model alone would let attackers choose where it starts: they can reverse the first step of a network,
-    # and training then continues in their direction.
-    direction_at_parent = references.get_direction(duty.parent.model, parent, duty.parent.height, duty.training)
-    direction_at_new_model = references.get_direction(built.result.model, built.model, scoring.height, duty.training)
-    reference = direction_at_parent + direction_at_new_model
-    release(direction_at_parent)
-    release(direction_at_new_model)
-
-    if public_sketches is None:
-        return [reference]
-    return [reference, references.public.remove(reference, public_sketches)]
-
-
-def _score_updates(
-    engine: LearningEngine, duty: Assess, directions: list[Vector], cosines: Float64s | None
-) -> tuple[tuple[int, ...], tuple[int, ...]]:
-    """Return the score of each update of a pass, and its novelty if the validator knows it, in 1e-6.
-
-    For an update u, the reference r and its part n without the public directions, the score is u.r / (|u| |r|), and
-    the novelty is u.n / (|u| |r|). ``cosines`` has one row for each update and one column for each direction; if it is
-    None, it is computed here.
-    """
-    with np.errstate(all="ignore"):
-        if cosines is None:
-            cosines = engine.compute_cosines(duty.scoring.scored_headers, directions)
-        scores = tuple(map(_encode_cosine, cosines[:, 0].tolist()))
-        if len(directions) == 1:
-            return scores, ()
-
-        reference, new_part = directions
-        novelties = cosines[:, 1] * np.linalg.norm(new_part) / np.linalg.norm(reference)
-    return scores, tuple(map(_encode_cosine, novelties.tolist()))
+def _encode_cosines(cosines: Float64s) -> tuple[tuple[int, ...], tuple[int, ...]]:
+    """Return the scores of a pass, and the novelties if ``cosines`` has a second column, in 1e-6."""
+    scores, *novelties = (tuple(map(_encode_cosine, column)) for column in cosines.T.tolist())
+    return scores, novelties[0] if novelties else ()
 
 
 def train_briefly(task: Task, model: Vector, shard: Examples, settings: TrainSettings, seed: int) -> Vector:
-    """Return how training on a sample of a shard, for at most one epoch, changes a model.
+    """Return a model after training on a sample of a shard, for at most one epoch.
 
     A gradient would serve worse. If the data is non-IID, it is dominated by the few directions in which the loss is
     steep, and which the next round corrects anyway. Several steps settle these, and leave what lasts (ADR 44). The
@@ -431,7 +392,7 @@ def train_briefly(task: Task, model: Vector, shard: Examples, settings: TrainSet
         seed: Chooses the sample and the order of batches.
 
     Returns:
-        The trained model minus ``model``, of shape (D,). With several partitions, the sum of their changes.
+        The trained model, of shape (D,). With several partitions, it has the sum of their changes.
     """
     if has_capability(task, PartitionedTask):  # each example stands for a whole partition
         parts = [shard[index : index + 1] for index in range(len(shard))]
@@ -445,9 +406,10 @@ def train_briefly(task: Task, model: Vector, shard: Examples, settings: TrainSet
     if not _has_own_loop(task):
         settings = _limit_to_epoch(settings, len(parts[0]))
 
-    changes = (train_many(task, [model], [part], settings, [seed])[0].vector - model for part in parts)
+    trained = (train_many(task, [model], [part], settings, [seed])[0].vector for part in parts)
+    first = next(trained)
     with np.errstate(all="ignore"):
-        return sum(changes, start=next(changes))
+        return sum((vector - model for vector in trained), start=first)
 
 
 def _encode_cosine(cosine: float) -> int:

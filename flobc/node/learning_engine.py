@@ -30,10 +30,12 @@ from flobc.node.mapped_vectors import move_to_file, release
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.plugin_calls import PluginRound, score_by_plugin
 from flobc.node.round_results import Summand, WeightedUpdate, build_unchanged_result, get_inputs, get_optimizer_state
+from flobc.node.step_computation import StateMemory
 from flobc.numerics.aggregation.weighted_mean import PartialSums, compute_partial_sum, compute_peaks
-from flobc.numerics.flat_vectors import NORM_BITS, Entries
+from flobc.numerics.directions import Direction, Reference
+from flobc.numerics.flat_vectors import NORM_BITS
 from flobc.numerics.numba_support import Float64s
-from flobc.numerics.thread_pool import spread
+from flobc.numerics.thread_pool import inline, spread
 from flobc.ports.stores import ModelStore, Payload, StepStore
 from flobc.protocol.blocks import FACTOR_ONE, Body, Header, compute_header_digest
 from flobc.protocol.chain_metric import NO_METRIC
@@ -144,14 +146,10 @@ class ByteBoundedMemo(Generic[V]):
 
 CACHE_BYTES = 512 * 1024 * 1024
 """Default size of the cache for candidates. The other caches are smaller."""
-OPTIMIZER_STATE_BYTES = 96 * 1024 * 1024
-"""The newest moments and residual stay in memory if they are so small. Larger ones are read in each round."""
-ENTRIES_BYTES = 32 * 1024 * 1024
-"""This much of a round's sparse updates stays decoded for other validators and passes: 40 million coordinates."""
 READABLE_BYTES = 128 * 1024 * 1024
 """At most this much of decrypted updates stays in memory. Each is read to check, to add and to score it."""
-COMMON_DIRECTIONS_BYTES = 8 * 1024 * 1024
-"""Validators in one process share their training on the common examples, unless the model is larger than this."""
+COMMON_DIRECTIONS_BYTES = 2 * 1024 * 1024
+"""Validators in one process share their training on the common examples, unless its result is larger than this."""
 KNOWN_FAULTS = 1 << 16
 """The faults of this many updates are remembered, which is more than a round can have."""
 
@@ -194,7 +192,8 @@ class LearningEngine:
         reader: Decrypts payloads. By default, only open payloads can be read.
         steps: Receives the step of each round, if other nodes need it.
         saves_memory: Whether to keep waiting vectors in temporary files, and to assess for one validator at a time.
-        decoded_bytes: If a round's dense updates fit into this, they stay decoded for the other validators.
+        overwrites_state: Whether a round gives only the digests of the new moments and residual. ``advance`` must then
+            follow its certificate, and writes them over the old ones.
 
     Attributes:
         coding: How the chain's updates are computed and encoded.
@@ -213,7 +212,7 @@ class LearningEngine:
         steps: StepStore | None = None,
         *,
         saves_memory: bool = False,
-        decoded_bytes: int = 0,
+        overwrites_state: bool = False,
     ) -> None:
         self.task = task
         self.genesis = genesis
@@ -225,14 +224,12 @@ class LearningEngine:
         self._load_payload = load_payload
 
         self._saves_memory = saves_memory
-        self._max_decoded = 0 if saves_memory else decoded_bytes // (4 * genesis.model.size)
+        self._state_memory = StateMemory.NONE if overwrites_state else StateMemory.NEW
         self.assessing: AbstractContextManager[object] = threading.Lock() if saves_memory else nullcontext()
 
         # Caches of vectors, by digest.
-        state_bytes = min(cache_bytes, OPTIMIZER_STATE_BYTES)
-        self._certified = ByteBoundedMemo[Vector](cache_bytes // 4, _get_nbytes, minimum=1)
-        self._optimizer_state = ByteBoundedMemo[Vector](state_bytes, _get_nbytes, minimum=0)
-        self.common_directions = ByteBoundedMemo[Vector](COMMON_DIRECTIONS_BYTES, _get_nbytes, minimum=0)
+        self._certified = ByteBoundedMemo[Vector](cache_bytes // 4, lambda model: model.nbytes, minimum=1)
+        self.common_directions = ByteBoundedMemo[Direction](COMMON_DIRECTIONS_BYTES, len, minimum=0)
 
         # Caches of single updates, by update id.
         self._readable = ByteBoundedMemo[_Readable](
@@ -243,20 +240,9 @@ class LearningEngine:
         )
         self._faults = ByteBoundedMemo[Fault](KNOWN_FAULTS, lambda _: 1)
 
-        # Caches of whole rounds.
-        self._entries = ByteBoundedMemo[Entries | None](
-            min(cache_bytes, ENTRIES_BYTES), lambda entries: sum(each.nbytes for each in entries or ()), minimum=0
-        )
-        self._rows = ByteBoundedMemo[Sequence[Vector]](
-            decoded_bytes, lambda rows: len(rows) * rows[0].nbytes, minimum=0
-        )
-        # Validators in one process are at nearly the same pass, so only the newest one is kept.
+        # Caches of whole rounds. Validators in one process are at nearly the same pass, so only the newest one is kept.
         self._built = ByteBoundedMemo[Aggregated](0, lambda _: 1, minimum=1)
         self._results = ByteBoundedMemo[RoundResult](4096, lambda result: 32 + len(result.shares))
-
-    def hold(self, vector: Vector) -> Vector:
-        """Return a vector in the form in which it waits for a later use. ``release`` it after each use."""
-        return move_to_file(vector.astype(np.float32, copy=False)) if self._saves_memory else vector
 
     def get_model(self, digest: bytes) -> Vector:
         """Return the certified model with this digest, of shape (D,).
@@ -272,9 +258,6 @@ class LearningEngine:
         if model is None:
             raise NotFoundError(f"Model {digest.hex()[:12]} is not stored here; nodes keep only the newest models.")
         return model
-
-    def _load_optimizer_vector(self, digest: bytes) -> Vector:
-        return self._optimizer_state.get(digest, lambda: self.load_model(digest))
 
     def train_updates(self, model: bytes, trainings: Sequence[Training]) -> tuple[Vector, list[TrainedUpdate]]:
         """Return the certified model with the digest ``model``, and the results of ``trainings`` that start from it.
@@ -334,38 +317,24 @@ class LearningEngine:
         read = partial(self._read_update, update, header, recipients)
         return self._faults.get(update, lambda: self._updates.check(header, None, read).fault)
 
-    def compute_cosines(self, headers: Sequence[UpdateHeader], directions: Sequence[Vector]) -> Float64s:
-        """Return the cosine of each accepted update with each direction, or 0 if one of the two has no length.
+    def compute_cosines(self, headers: Sequence[UpdateHeader], reference: Reference) -> Float64s:
+        """Return the cosine of each accepted update with a reference, and its novelty if the reference has a new part.
 
-        Args:
-            headers: The updates.
-            directions: Vectors with one number for each trained parameter.
+        For an update u, the reference r and its new part n, these are u.r / (|u| |r|) and u.n / (|u| |r|). Both are 0
+        if u or r has no length.
 
         Returns:
-            The cosines, of shape (updates, directions).
+            One row for each update, with one or two columns.
 
         Raises:
             NotFoundError: If a payload is not stored.
             LocalProtocolError: If a payload is faulty.
         """
-        # The caches hold the decoded chunks of only one set of updates: sparse chunks as entries, and dense ones as
-        # rows. Every key begins with the digest of the set, so the chunks of other sets can be evicted.
-        set_digest = hashlib.sha256(b"".join(header.update_id for header in headers)).digest()
-        self._entries.drop(lambda key: not key.startswith(set_digest))
-        self._rows.drop(lambda key: not key.startswith(set_digest))
-
-        def recall_entries(index: int, decode: Callable[[], Entries | None]) -> Entries | None:
-            return self._entries.get(set_digest + index.to_bytes(8), decode)
-
-        def recall_rows(index: int, first: int, decode: Callable[[], Sequence[Vector]]) -> Sequence[Vector]:
-            if len(headers) > self._max_decoded:
-                return decode()
-            return self._rows.get(set_digest + index.to_bytes(8) + first.to_bytes(8), decode)
-
-        products = self._updates.multiply(headers, self._read_update, directions, recall_entries, recall_rows)
-        update_norms = np.array([header.norm for header in headers], np.float64) / 2**NORM_BITS
-        norm_products = np.outer(update_norms, [np.linalg.norm(direction) for direction in directions])
-        return np.divide(products, norm_products, out=np.zeros_like(products), where=norm_products > 0)
+        with spread():
+            products = self._updates.multiply(headers, self._read_update, reference)
+        lengths = reference.length * np.array([[header.norm] for header in headers], np.float64) / 2**NORM_BITS
+        cosines: Float64s = np.divide(products, lengths, out=np.zeros_like(products), where=lengths > 0)
+        return cosines
 
     def score_by_plugin(self, params: ChainParams, body: Body, parent: Header, **own: object) -> tuple[int, ...]:
         """Return the score in 1e-6 that the chain's plug-in gives each scored update of a round (JOINT-11).
@@ -387,7 +356,7 @@ class LearningEngine:
             discount = decision.discount * decision.clip // FACTOR_ONE
             summands.append(Summand(body.headers[index], weight=1, discount=discount))
 
-        plugin_round = PluginRound(params, body, parent, self.get_model(parent.model), self._load_optimizer_vector)
+        plugin_round = PluginRound(params, body, parent, self.get_model(parent.model), self.load_model)
         with self._updates.reading_rows(summands, self._read_update) as rows:
             return score_by_plugin(plugin_round, rows, **own)
 
@@ -425,11 +394,8 @@ class LearningEngine:
         return self._results.get(compute_header_digest(closed.template), lambda: self._aggregate(closed, parent))
 
     def _aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
-        """Do the work of ``aggregate``, without its cache: build the round's model, store it, and refill the caches."""
-        # Scoring is over, so what it has cached is freed first.
-        self.common_directions.clear()
-        self._entries.clear()
-        self._rows.clear()
+        """Do the work of ``aggregate``, without its cache."""
+        self.common_directions.clear()  # scoring is over
 
         restart = closed.template.restart
         if not get_inputs(closed.body):
@@ -438,20 +404,45 @@ class LearningEngine:
 
         aggregated = self.build_round(closed.params, closed.body, parent, restart=restart)
         self._built.clear()
-        result = aggregated.result
 
+        result = aggregated.result
         if self._steps is not None and result.model_step is not None:
             self._steps.put(result.model_step, aggregated.step)
+        self._store_vectors(aggregated)
+        return result
+
+    def advance(self, closed: ClosedRound, parent: Header) -> RoundResult:
+        """Store all vectors of a certified round, and return its result. The parent's vectors may be lost afterwards.
+
+        It raises like ``aggregate``.
+        """
+        result = self.aggregate(closed, parent)
+        inputs = get_inputs(closed.body)
+        state = get_optimizer_state(closed.params, parent, restart=closed.template.restart)
+        if self._state_memory is StateMemory.NEW or not inputs or state is None:
+            return result
+
+        # The vectors leave the store before they change. The new model leaves too, so that its memory is used again.
+        vectors = {digest: self.load_model(digest) for digest in parent.vectors}
+        self.release_vectors(frozenset())
+
+        def load(digest: bytes) -> Vector:
+            is_shared = parent.vectors.count(digest) > 1  # for example, a moment and a residual of zeros
+            return vectors[digest].copy() if is_shared else vectors[digest]
+
+        sources = Sources(self._read_update, load, closed.body.unmasking, round=(closed.body, parent))
+        with inline():  # no node waits for this, so the other cores stay free for those that fetch the step
+            aggregated = self._updates.aggregate(
+                closed.params, inputs, vectors[parent.model], state, sources, state_memory=StateMemory.OLD
+            )
+        self._store_vectors(aggregated)
+        return aggregated.result
+
+    def _store_vectors(self, aggregated: Aggregated) -> None:
         for digest, vector in aggregated.vectors.items():
             self._models.put(digest, vector)
             release(vector)
-
-        # Cache the model and the optimiser's state, because the next round starts from them.
-        self._certified.put(result.model, aggregated.model)
-        self._optimizer_state.clear()
-        for digest in result.optimizer.vectors:
-            self._optimizer_state.put(digest, aggregated.vectors[digest])
-        return result
+        self._certified.put(aggregated.result.model, aggregated.model)  # the next round starts from it
 
     def list_summands(self, params: ChainParams, body: Body, parent: Header, *, restart: bool) -> list[Summand]:
         """Return the terms of the round's weighted sum, which worker processes can add for ``build_round``.
@@ -512,18 +503,21 @@ class LearningEngine:
             state = get_optimizer_state(params, parent, restart=restart)
             sources = Sources(
                 read=self._read_update,
-                load=self._load_optimizer_vector,
+                load=self.load_model,
                 unmasking=body.unmasking,
                 partial=sums,
                 round=(body, parent),
             )
             with spread():
-                aggregated = self._updates.aggregate(params, inputs, parent_model, state, sources)
+                aggregated = self._updates.aggregate(
+                    params, inputs, parent_model, state, sources, state_memory=self._state_memory
+                )
+            if not self._saves_memory:
+                return aggregated
 
-            # Scoring needs only the model. The other vectors, such as the optimiser's moments, are not needed before
-            # the block is built, and may be moved to temporary files until then.
+            # Scoring needs only the model. The other vectors, such as the optimiser's moments, wait for the block.
             other_vectors = {
-                digest: self.hold(vector)
+                digest: move_to_file(vector)
                 for digest, vector in aggregated.vectors.items()
                 if digest != aggregated.result.model
             }
@@ -538,15 +532,18 @@ class LearningEngine:
             self._steps.keep_only(digests)
         self._certified.drop(lambda key: key not in digests)
 
+    def release_vectors(self, kept: frozenset[bytes]) -> None:
+        """Delete all vectors except these from the store and the caches, and forget the rounds that made them."""
+        self._models.keep_only(kept)
+        self._certified.drop(lambda key: key not in kept)
+        self._built.clear()
+        self._results.clear()
+
     def drop_updates(self, updates: Collection[bytes]) -> None:
         """Evict these updates."""
         self._checked.drop(lambda key: key in updates)
         self._faults.drop(lambda key: key in updates)
         self._readable.drop(lambda key: key in updates)
-
-
-def _get_nbytes(vector: Vector) -> int:
-    return vector.nbytes
 
 
 def _compute_round_key(inputs: Sequence[WeightedUpdate], parent: Header, restart: bool) -> bytes:

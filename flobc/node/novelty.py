@@ -5,7 +5,7 @@ validator removes these *public directions* from its reference. An update's nove
 any sum of public directions has the novelty 0. The contribution statement pays by novelties.
 
 The validator keeps old models only as sketches (:mod:`flobc.numerics.sketches`), in a store that survives a restart.
-It removes the public directions from the sketch of the reference, and expands the rest into one vector. The signs of
+It removes the public directions from the sketch of the reference, and expands the rest part by part. The signs of
 its sketches are secret, because a trainer that knew them could shape its update to count several times.
 
 A validator that lacks one of the sketches states no novelties. They would pay for the steps that it has not seen.
@@ -17,15 +17,12 @@ import hashlib
 import itertools
 import logging
 import math
-from collections.abc import Sequence
 from contextlib import suppress
-
-import numpy as np
 
 from flobc.errors import DataError, NotFoundError, TransientError
 from flobc.learning.task_api.task import Vector
 from flobc.node.learning_engine import LearningEngine
-from flobc.numerics.sketches import Sketcher, remove_span
+from flobc.numerics.sketches import Sketcher
 from flobc.ports.stores import ModelStore
 from flobc.protocol.encoding import tagged
 from flobc.protocol.genesis import get_chain_id
@@ -83,11 +80,6 @@ class PublicDirections:
         if not is_complete:
             return None
         return [models[-1], *(newer - older for older, newer in itertools.pairwise(models))]
-
-    def remove(self, reference: Vector, sketches: Sequence[Vector]) -> Vector:
-        """Return ``reference`` without the directions that have these sketches, over the trained parameters."""
-        with np.errstate(all="ignore"):  # the sketch of a diverged model may be infinite, and novelties are then 0
-            return self.sketcher.expand(remove_span(self.sketcher.sketch(reference), sketches))
 
     def _find_sketch(self, height: int, digest: bytes | None) -> Vector | None:
         """Return the sketch of a block's model: the stored one, or a new one of the model ``digest``, or None."""

@@ -585,7 +585,7 @@ class ValidatorNode:
         def drop() -> None:
             try:
                 reading_stores.drop_keys(oldest_needed_number)
-            except OSError as error:
+            except (OSError, TransientError) as error:
                 logger.error("Cannot delete old reading keys (%s); trying again with the next one.", error)
 
         self._oldest_kept_key_number = oldest_needed_number

@@ -16,11 +16,12 @@ from flobc.learning.task_api.common_examples import CommonExamples
 from flobc.learning.task_api.task import Evaluation, Examples, Vector
 from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.learning.task_api.validation_budget import get_sample_size, sample_evenly
-from flobc.node.joint_score_measurement import References, assess, find_directions
+from flobc.node.joint_score_measurement import References, assess
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_metric, to_micros
 from flobc.node.novelty import PublicDirections
 from flobc.node.plugin_calls import build_train
 from flobc.node.seeds import derive_seed
+from flobc.numerics.directions import Reference
 from flobc.protocol.blocks import Header
 from flobc.protocol.chain_metric import NO_METRIC
 from flobc.protocol.consensus.state import ClosedRound
@@ -118,11 +119,11 @@ class LocalScorer:
                 self._metric_failure = str(error)
         return evaluate_many(task, [model], self._shard)[0], math.nan
 
-    def find_directions(self, duty: Assess) -> list[Vector]:
-        """Return the directions with which a pass compares the updates."""
+    def build_reference(self, duty: Assess) -> Reference:
+        """Return the reference with which a pass compares the updates."""
         scoring = duty.scoring
         aggregated = self._engine.build_round(scoring.params, scoring.body, duty.parent, restart=scoring.restart)
-        return find_directions(self._engine, duty, self._references, aggregated)
+        return self._references.build(duty, aggregated)
 
     def assess(self, duty: Assess, cosines: list[list[float]] | None = None) -> Measurement:
         """Return the measurement for a pass of joint scoring (JOINT-3). Workers may have computed its ``cosines``."""

@@ -16,6 +16,8 @@ from flobc.node.aggregation import Sources, UpdateEngine
 from flobc.node.local_update import UpdateCoding, make_update
 from flobc.node.round_results import WeightedUpdate
 from flobc.numerics.codecs.chunking import EncodedUpdate
+from flobc.numerics.directions import Reference, find_direction
+from flobc.numerics.sketches import Sketcher
 from flobc.protocol.blocks import FACTOR_ONE
 from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec
 from flobc.protocol.messages import OptimizerState, UpdateHeader
@@ -56,7 +58,9 @@ def warm_up_validator(genesis: Genesis) -> None:
 
     if params.scoring.mode == "joint":
         engine.check(header, base=None, read=lambda: chunks)
-        engine.multiply([header], read=lambda *_: chunks, directions=[model])
+        direction = find_direction(model, model + 1, adds_signs=True)
+        sketcher = Sketcher([_MODEL_SIZE], seed=0)
+        engine.multiply([header], lambda *_: chunks, Reference([direction], sketcher, [sketcher.sketch(model)]))
     else:
         engine.check(header, base=model, read=lambda: chunks)
 

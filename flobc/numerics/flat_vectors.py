@@ -18,6 +18,7 @@ import numpy.typing as npt
 from flobc.errors import LocalProtocolError, PayloadFault
 from flobc.numerics.numba_support import Float32s, Float64s, Int32s, Int64s, checked, kernel, read_only
 from flobc.numerics.shares import DISCOUNT_ONE
+from flobc.numerics.spare_arrays import allocate
 from flobc.numerics.thread_pool import for_each, for_each_range, split_range
 
 LARGEST = 2.0**127
@@ -65,6 +66,19 @@ class Layout:
     def count_means(self, start: int) -> int:
         """Return how many running means there are from index ``start`` on. The others are variances."""
         return max(0, self.signed - start)
+
+    def cut(self, start: int, stop: int) -> Layout:
+        """Return the layout of the coordinates ``[start, stop)``, counted from ``start``."""
+        border = self.find_border(start, stop)
+        signed = min(max(start, self.signed), stop)
+        return _PartLayout(border - start, signed - start, stop - start, head=border - self.find_head(start, stop))
+
+
+class _PartLayout(Layout):
+    """The layout of a part of a vector."""
+
+    def __post_init__(self) -> None:
+        """Check nothing, because a part may have only the head or only running statistics."""
 
 
 def check_model(values: npt.NDArray[np.floating[Any]], layout: Layout) -> Float32s:
@@ -144,7 +158,7 @@ class BaseModel:
         Raises:
             LocalProtocolError: ``out`` is not float32[``size``].
         """
-        out = np.empty(size, np.float32) if self.out is None else self.out
+        out = allocate(size, np.float32) if self.out is None else self.out
         checked(out, np.float32, size, "out")
         return Sum(out, read_only(self.model), np.float32(2.0**-self.shift))
 
@@ -247,19 +261,19 @@ class Entries(NamedTuple):
     values: Float32s
     ends: Int64s
 
-    def multiply(self, vector: Float32s) -> Float64s:
-        """Return the dot product of each row with ``vector``, which the caller has ``checked``."""
-        return _multiply_entries(self, vector)
+    def multiply(self, part: Float32s, start: int) -> Float64s:
+        """Return the dot product of each row with a vector, whose ``part`` from ``start`` on covers all positions."""
+        return _multiply_entries(self, part, start)
 
 
 @kernel
-def _multiply_entries(entries: Entries, vector: Float32s) -> Float64s:
+def _multiply_entries(entries: Entries, part: Float32s, start: int) -> Float64s:
     positions, values, ends = entries
     products = np.empty(len(ends) - 1)
     for i in range(len(products)):
         total = 0.0
         for k in range(np.uint64(ends[i]), np.uint64(ends[i + 1])):
-            total += np.float64(values[k]) * vector[np.uint64(positions[k])]
+            total += np.float64(values[k]) * part[np.uint64(positions[k] - start)]
         products[i] = total
     return products
 

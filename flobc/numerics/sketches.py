@@ -1,7 +1,7 @@
 """Sketches: short vectors whose dot products estimate those of a model's long vectors.
 
 Theory of operation: each tensor is cut into rows of equal width. The rows get random signs, and are added. This is a
-count sketch (Charikar, Chen and Farach-Colton, ICALP 2002) that costs one product of a vector with a matrix. A tensor
+count sketch (Charikar, Chen and Farach-Colton, ICALP 2002) that reads each number once, in parts of any size. A tensor
 that is no longer than the width stays as it is, so the sketch of a small model is exact.
 
 A sketch is linear: the sketch of a sum of vectors is the sum of their sketches. Nothing here has to be exact.
@@ -9,13 +9,14 @@ A sketch is linear: the sketch of a sum of vectors is the sum of their sketches.
 
 from __future__ import annotations
 
+import bisect
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 import numpy as np
 
-from flobc.numerics.numba_support import Float32s
+from flobc.numerics.numba_support import Float32s, kernel, read_only
 
 SKETCH_SIZE = 1 << 17
 """A sketch has at most about this many numbers, or half a megabyte. A cosine then errs by 0.01 to 0.02 (ADR 102)."""
@@ -65,25 +66,39 @@ class Sketcher:
             self._vector_size += size
             self._sketch_size += math.ceil(width / SEGMENT_SIZE) * SEGMENT_SIZE
 
+    def build_empty(self) -> Float32s:
+        """Return the sketch of a vector of zeros."""
+        return np.zeros(self._sketch_size, np.float32)
+
     def sketch(self, vector: Float32s) -> Float32s:
         """Return the sketch of a vector. Numbers after the last tensor are ignored."""
-        sketch = np.zeros(self._sketch_size, np.float32)
-        for fold in self._folds:
-            part = sketch[fold.in_sketch]
-            rows, last_row = _split_rows(vector[fold.in_vector], len(part))
-            part += fold.signs[:-1] @ rows
-            part[: len(last_row)] += fold.signs[-1] * last_row
+        sketch = self.build_empty()
+        self.add(sketch, np.ascontiguousarray(vector, np.float32), start=0)
         return sketch
 
-    def expand(self, sketch: Float32s) -> Float32s:
-        """Return the vector whose dot product with any vector equals that of ``sketch`` with this vector's sketch."""
-        vector = np.empty(self._vector_size, np.float32)
-        for fold in self._folds:
-            part = sketch[fold.in_sketch]
-            rows, last_row = _split_rows(vector[fold.in_vector], len(part))
-            np.outer(fold.signs[:-1], part, out=rows)
-            last_row[:] = fold.signs[-1] * part[: len(last_row)]
-        return vector
+    def add(self, sketch: Float32s, part: Float32s, start: int) -> None:
+        """Add to ``sketch`` the ``part`` of a vector that begins at the coordinate ``start``."""
+        for fold, in_part, offset in self._find_folds(start, start + len(part)):
+            _add_rows(read_only(part[in_part]), offset, fold.signs, sketch[fold.in_sketch])
+
+    def expand(self, sketch: Float32s, start: int = 0, stop: int | None = None) -> Float32s:
+        """Return the vector whose dot product with any vector equals that of ``sketch`` with this vector's sketch.
+
+        The result has only the coordinates ``[start, stop)``. Those after the last tensor are 0.
+        """
+        stop = self._vector_size if stop is None else stop
+        part = np.zeros(stop - start, np.float32)
+        for fold, in_part, offset in self._find_folds(start, stop):
+            _write_rows(part[in_part], offset, fold.signs, read_only(sketch[fold.in_sketch]))
+        return part
+
+    def _find_folds(self, start: int, stop: int) -> Iterator[tuple[_Fold, slice, int]]:
+        """Yield each tensor that overlaps ``[start, stop)``, with the overlap in that range and its tensor's offset."""
+        first = bisect.bisect_right(self._folds, start, key=lambda fold: fold.in_vector.stop)
+        last = bisect.bisect_left(self._folds, stop, key=lambda fold: fold.in_vector.start)
+        for fold in self._folds[first:last]:
+            begin = max(start, fold.in_vector.start)
+            yield fold, slice(begin - start, fold.in_vector.stop - start), begin - fold.in_vector.start
 
 
 def _choose_width(size: int, max_width: int) -> int:
@@ -93,10 +108,32 @@ def _choose_width(size: int, max_width: int) -> int:
     return next(width for width in range(max_width, 0, -1) if math.gcd(width, size) == 1)
 
 
-def _split_rows(tensor: Float32s, width: int) -> tuple[Float32s, Float32s]:
-    """Return views of a flat tensor's whole rows, of shape (rows, width), and of the rest."""
-    border = len(tensor) - len(tensor) % width
-    return tensor[:border].reshape(-1, width), tensor[border:]
+@kernel
+def _add_rows(values: Float32s, offset: int, signs: Float32s, columns: Float32s) -> None:
+    """Add a tensor's ``values`` from ``offset`` on to their ``columns``, each with the sign of its row."""
+    done = 0
+    while done < len(values):
+        row, column = divmod(offset + done, len(columns))
+        sums = columns[column : column + len(values) - done]
+        row_values = values[done:]
+        sign = signs[row]
+        for i in range(len(sums)):
+            sums[i] += sign * row_values[i]
+        done += len(sums)
+
+
+@kernel
+def _write_rows(values: Float32s, offset: int, signs: Float32s, columns: Float32s) -> None:
+    """Set a tensor's ``values`` from ``offset`` on to those of their ``columns``, each with the sign of its row."""
+    done = 0
+    while done < len(values):
+        row, column = divmod(offset + done, len(columns))
+        sums = columns[column : column + len(values) - done]
+        row_values = values[done:]
+        sign = signs[row]
+        for i in range(len(sums)):
+            row_values[i] = sign * sums[i]
+        done += len(sums)
 
 
 def remove_span(sketch: Float32s, others: Sequence[Float32s]) -> Float32s:

@@ -26,6 +26,8 @@ INLINE_COORDINATES = 1 << 16
 ALIGNMENT = 4096
 # There are more ranges than threads, so that one delayed thread does not determine the total time.
 RANGES_PER_THREAD = 4
+# A few float32 arrays of this many coordinates stay in the processor's cache from one operation to the next.
+TILE_COORDINATES = 1 << 17
 
 
 def available_cores() -> int:
@@ -156,6 +158,15 @@ def split_range(size: int, unit: int = ALIGNMENT) -> list[tuple[int, int]]:
 
     parts = _pool.threads * RANGES_PER_THREAD
     width = -(-size // (parts * unit)) * unit
+    return [(start, min(start + width, size)) for start in range(0, size, width)]
+
+
+def split_into_tiles(size: int, unit: int = 1) -> list[tuple[int, int]]:
+    """Return ranges ``(start, stop)`` that cover ``[0, size)``, and whose numbers fit into the processor's cache.
+
+    Ranges start at multiples of ``unit``. They do not depend on the number of threads.
+    """
+    width = max(1, TILE_COORDINATES // unit) * unit
     return [(start, min(start + width, size)) for start in range(0, size, width)]
 
 

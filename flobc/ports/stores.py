@@ -388,19 +388,24 @@ class ReadingStores:
         secrets: The secrets of the updates that it has read, or None if it keeps no secrets (PRIV-8).
         payloads: Its payloads, which are only needed here to forget updates.
         drop_sessions: Makes all readers forget the session secrets that deleted keys have opened (PRIV-7).
+        release_updates: Called before keys or updates are deleted. It stores the vectors that the validator could
+            otherwise restore only from settled updates, or raises TransientError.
     """
 
     keys: ReadingKeyStore
     secrets: SecretStore | None = None
     payloads: PayloadStore | None = None
     drop_sessions: Callable[[], None] = field(default=lambda: None)
+    release_updates: Callable[[], None] = field(default=lambda: None)
 
     def drop_keys(self, below: int) -> None:
         """Delete the reading keys with lower numbers, after all secrets were stored durably.
 
         Raises:
             OSError: If the secrets cannot be flushed, or a key cannot be deleted.
+            TransientError: If the validator still needs the updates that these keys open.
         """
+        self.release_updates()
         if self.secrets is not None:
             self.secrets.flush()
         self.keys.drop(below)
@@ -414,7 +419,9 @@ class ReadingStores:
 
         Raises:
             OSError: If the disk fails.
+            TransientError: If the validator still needs settled updates.
         """
+        self.release_updates()
         if self.secrets is not None:
             self.secrets.forget(is_forgotten)
         if self.payloads is not None:

@@ -24,7 +24,6 @@ from flobc.node.aggregation import UpdateEngine
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.seeds import derive_seed
 from flobc.numerics.codecs.chunking import decode_update
-from flobc.numerics.codecs.sparsification import SparseCodec
 from flobc.protocol.blocks import Backstop, Block
 from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
 from flobc.protocol.messages import Treatment
@@ -81,31 +80,18 @@ def test_the_measurements_in_a_block_are_those_that_the_spec_names(codec: str, r
         change = task.train(vector, shard, settings, derive_seed(0, "reference", key.hex())).vector - vector
         return change / np.linalg.norm(change)
 
+    rounding = 1e6 * 0.01 / np.sqrt(len(model))  # of the directions
     for identity, shard in zip(simulation.prepared.validators, simulation.shards.validators, strict=True):
         own = block.body.passes[-1].measurements[identity.public_key]
         losses = [task.evaluate(vector, shard).loss for vector in (parent, model, np.zeros_like(model))]
         assert [to_float(own.parent), to_float(own.model), to_float(own.constant)] == pytest.approx(losses)
         reference = train(parent, 1, shard) + train(model, 2, shard)
-        assert own.scores == pytest.approx([1e6 * cosine(update, reference) for update in updates], abs=100)
+        assert own.scores == pytest.approx([1e6 * cosine(update, reference) for update in updates], abs=rounding)
         new = reference.copy()
         for tensor in (slice(0, 6), slice(6, 9)):
             new[tensor] -= public[tensor] @ np.linalg.lstsq(public[tensor], reference[tensor])[0]
         share = np.linalg.norm(new) / np.linalg.norm(reference)
-        assert own.novelties == pytest.approx([1e6 * share * cosine(update, new) for update in updates], abs=100)
-
-
-def test_validators_in_one_process_decode_sparse_updates_together(monkeypatch: pytest.MonkeyPatch) -> None:
-    """JOINT-3: each has its own reference, but the updates are the same for all."""
-    read_entries = SparseCodec.read_entries
-    calls = []
-    monkeypatch.setattr(SparseCodec, "read_entries", lambda *given: calls.append(1) or read_entries(*given))
-
-    def count_decodings(validators: int) -> int:
-        calls.clear()
-        Simulation(build_settings(params={"codec": "sparse"}, validators=validators, rounds=1)).run()
-        return len(calls)
-
-    assert count_decodings(4) == count_decodings(1) > 0
+        assert own.novelties == pytest.approx([1e6 * share * cosine(update, new) for update in updates], abs=rounding)
 
 
 @pytest.mark.parametrize("trainers", [2, 12])
@@ -143,10 +129,10 @@ def test_a_large_shard_gives_a_sample_for_the_reference() -> None:
 
     shard = flobc.Examples(np.zeros((600, 1), np.float32), np.arange(600))
     for seed in (1, 2):
-        change = joint_score_measurement.train_briefly(
+        trained = joint_score_measurement.train_briefly(
             Noting(), np.ones(3, np.float32), shard, task.default_settings, seed
         )
-        assert change.tolist() == [1, 1, 1]
+        assert trained.tolist() == [2, 2, 2]
     assert [len(set(labels)) for labels in seen] == [512, 512]
     assert seen[0] != seen[1]
 

@@ -3,11 +3,21 @@
 from __future__ import annotations
 
 from flobc.adapters.memory_stores import MemoryValues
+from flobc.learning.task_api.task import Vector
 from flobc.ports.stores import ModelEntry, require_state
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 
 MemorySteps = MemoryValues[bytes]
+
+
+class LedgerModels(MemoryValues[Vector]):
+    """Models in a dict. As with Redis, each read gives a new array."""
+
+    def get(self, digest: bytes) -> Vector | None:
+        """Return a copy of a model, or None."""
+        model = super().get(digest)
+        return None if model is None else model.copy()
 
 
 class MemoryModelIndex:

@@ -54,7 +54,7 @@ from flobc_trainer.service import Pace, TrainerHost, build_model_store, list_key
 from flobc_trainer.update_spool import TrainerStorage, restore_last_headers
 from flobc_validator.service import ServiceParts, ValidatorService
 from tests.support.memory_peers import MemoryLedgerPeer
-from tests.support.memory_stores import MemoryCheckpoints, MemoryModelIndex, MemoryStates, MemorySteps
+from tests.support.memory_stores import LedgerModels, MemoryCheckpoints, MemoryModelIndex, MemoryStates, MemorySteps
 from tests.support.memory_topics import MemoryBroker
 from tests.support.study_chain import start_study
 from tests.support.waiting import PATIENCE_S, wait_until
@@ -164,7 +164,7 @@ class ServiceSimulation:
         self.validator_payloads = [MemoryPayloads() for _ in self.prepared.validators]
         self.validator_seals = [MemorySeals() for _ in self.prepared.validators]
         self._validator_steps = [MemorySteps() for _ in self.prepared.validators]
-        self._open_ledger(MemoryModels())
+        self._open_ledger(LedgerModels())
 
     def _open_ledger(self, models: MemoryModels) -> None:
         self.blocks = MemoryBlocks(build_initial_state(self.genesis).head_digest)
@@ -198,7 +198,7 @@ class ServiceSimulation:
         return Topics(self.broker.open("log"), self.broker.open("updates", UPDATE_PARTITIONS))
 
     def _build_models(self) -> MemoryModels:
-        models = MemoryModels()
+        models = LedgerModels()
         models.put(self.genesis.initial_model, self.prepared.initial_model)
         return models
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import numpy as np
 
-from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels
+from flobc.adapters.memory_stores import MemoryBlocks
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_spec import build_step_coding
@@ -17,14 +17,14 @@ from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec
 from flobc.protocol.merkle import compute_step_digest
 from flobc.protocol.messages import OptimizerState
 from tests.support.dialogue import build_genesis, build_params
-from tests.support.memory_stores import MemoryCheckpoints, MemoryModelIndex, MemoryStates, MemorySteps
+from tests.support.memory_stores import LedgerModels, MemoryCheckpoints, MemoryModelIndex, MemoryStates, MemorySteps
 
 SIZE = 4_096
 
 
 def build_ledger_stores(genesis: Genesis) -> LedgerStores:
     blocks = MemoryBlocks(build_initial_state(genesis).head_digest)
-    return LedgerStores(blocks, MemoryStates(), MemoryModels(), MemoryCheckpoints(), MemorySteps(), MemoryModelIndex())
+    return LedgerStores(blocks, MemoryStates(), LedgerModels(), MemoryCheckpoints(), MemorySteps(), MemoryModelIndex())
 
 
 class SteppedChain:

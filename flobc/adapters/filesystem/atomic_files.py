@@ -192,6 +192,7 @@ class RecycledFiles:
     """
 
     def __init__(self, directory: Path) -> None:
+        self._directory = directory
         self._slots = [os.path.join(directory, f".spare-{number}.part") for number in range(SLOTS)]
         self._turn = itertools.count(os.getpid())
         self._last_reused = 0
@@ -242,6 +243,18 @@ class RecycledFiles:
             return None
         with file:
             return read_open(file, path, limit_bytes)
+
+    def flush(self, paths: Iterable[Path | str]) -> None:
+        """Wait until those of these files that exist are on the disk.
+
+        Raises:
+            OSError: If the disk does not take them.
+        """
+        for file in filter(None, map(self.open, paths)):
+            with file:
+                os.fsync(file.fileno())
+        with contextlib.suppress(FileNotFoundError):  # no file was written yet
+            sync_directory(self._directory)
 
     def drop(self, path: Path | str) -> None:
         """Delete a file, if it exists. A large file is only renamed to a spare file, which a later ``write`` reuses."""

@@ -246,6 +246,10 @@ class FilePayloads:
                 path.unlink(missing_ok=True)  # damaged by a power failure, because it was not flushed
         return sorted(headers, key=lambda header: (header.base_height, header.trainer, header.k))
 
+    def flush(self, updates: Collection[bytes]) -> None:
+        """Wait until these payloads are on the disk, if stored."""
+        self._files.flush(map(self._path, updates))
+
     def drop(self, updates: Collection[bytes]) -> None:
         """Delete these payloads, if stored."""
         for update in updates:
@@ -272,6 +276,10 @@ class _DigestFiles:
     def has(self, digest: bytes) -> bool:
         """Return whether a value is stored."""
         return self._path(digest).is_file()
+
+    def flush(self, digests: Collection[bytes]) -> None:
+        """Wait until these values are on the disk, if stored."""
+        self._files.flush(map(self._path, digests))
 
     def keep_only(self, digests: frozenset[bytes]) -> None:
         """Delete all values except these."""

@@ -465,7 +465,10 @@ class RedisCheckpoints:
 
 @dataclass(frozen=True)
 class LedgerStores:
-    """All stores of a ledger in Redis. Writes that depend on each other belong in one ``with in_order()``."""
+    """All stores of a ledger in Redis. Writes that depend on each other belong in one ``with in_order()``.
+
+    Each read of ``models`` gives a new array, which the reader may overwrite.
+    """
 
     blocks: PrunedBlocks
     states: StateStore

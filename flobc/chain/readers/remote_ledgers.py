@@ -494,4 +494,4 @@ class SystemReader(RemoteReader):
     def model(self, digest: bytes) -> Vector | None:
         """Return a model of shape (D,) from the ledgers or from a validator's directory, or None."""
         model = super().model(digest)
-        return find_model(self._root, digest) if model is None else model
+        return find_model(self._root, self.genesis, digest) if model is None else model

@@ -112,7 +112,7 @@ class OfflineReader(ChainReader):
 
     def model(self, digest: bytes) -> Vector | None:
         """Return a model of shape (D,) from a validator's folder, or None."""
-        return find_model(self._root, digest)
+        return find_model(self._root, self.genesis, digest)
 
     def read_kept_best(self) -> BestModel | None:
         """Return the headers that ``flobc down`` stored, or None."""

@@ -19,10 +19,19 @@ def compute_model_digest(model: NDArray[np.float32], chunk_size: int) -> bytes:
         model: A float32 vector of shape (D,).
         chunk_size: The number of coordinates in a chunk.
     """
-    return compute_encoded_digest(model.astype("<f4", order="C", copy=False).data.cast("B"), chunk_size)
+    return merkle_root(hash_chunks(model, chunk_size))
+
+
+def hash_chunks(part: NDArray[np.float32], chunk_size: int) -> list[bytes]:
+    """Return the leaves of a model's Merkle tree for a part of the model that consists of whole chunks."""
+    return _hash_encoded_chunks(part.astype("<f4", order="C", copy=False).data.cast("B"), chunk_size)
 
 
 def compute_encoded_digest(data: memoryview, chunk_size: int) -> bytes:
     """Return the digest of a model from its little-endian float32 bytes."""
+    return merkle_root(_hash_encoded_chunks(data, chunk_size))
+
+
+def _hash_encoded_chunks(data: memoryview, chunk_size: int) -> list[bytes]:
     width = 4 * chunk_size
-    return merkle_root(for_each(range(0, len(data), width), lambda start: chunk_digest(data[start : start + width])))
+    return for_each(range(0, len(data), width), lambda start: chunk_digest(data[start : start + width]))

@@ -21,6 +21,7 @@ import numpy as np
 
 from flobc.numerics.flat_vectors import LARGEST, SMALLEST, Addresses, Entries, Layout, Target, UpdateRows, find_units
 from flobc.numerics.numba_support import Float32s, Float64s, Int64s, checked, kernel, row_at
+from flobc.numerics.spare_arrays import allocate
 
 # Number of coordinates that are summed at a time. Their working memory (20 KiB) fits into the first-level cache.
 _TILE = 1024
@@ -109,7 +110,7 @@ def add_by_part(
     """
     layout = rows.layout
     read_model = checked(model, np.float32, layout.size, "model")
-    result = np.empty(layout.size, np.float32)
+    result = allocate(layout.size, np.float32)
 
     def add_part(start: int, stop: int, addresses: Addresses) -> None:
         border = layout.find_border(start, stop)

@@ -22,6 +22,7 @@ from flobc.numerics.codecs.registry import Codec
 from flobc.numerics.codecs.sparsification import SparseCodec
 from flobc.numerics.flat_vectors import NO_MODEL, NO_SUM, NOTHING, BaseModel, Entries, Layout, Sum, UpdateSource
 from flobc.numerics.numba_support import Float32s, checked
+from flobc.numerics.spare_arrays import allocate
 from flobc.numerics.thread_pool import for_each, split_range
 
 BATCH_COORDINATES = 1 << 21
@@ -111,7 +112,10 @@ def encode_update(
     new_residual = NOTHING
     if residual is not None:
         checked(residual, np.float32, layout.size, "residual")
-        new_residual = residual if overwrite_residual and residual.flags.writeable else residual.copy()
+        new_residual = residual
+        if not (overwrite_residual and residual.flags.writeable):
+            new_residual = allocate(layout.size, np.float32)
+            np.copyto(new_residual, residual)
     elif codec.error_feedback:
         new_residual = np.zeros(layout.size, np.float32)
 

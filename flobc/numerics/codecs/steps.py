@@ -18,9 +18,9 @@ from flobc.errors import PayloadFault
 from flobc.numerics.codecs.chunking import chunk_bounds, count_chunk_bytes, decode_chunks, encode_chunks
 from flobc.numerics.codecs.quantization import EncoderInput
 from flobc.numerics.codecs.registry import Codec
-from flobc.numerics.flat_vectors import LARGEST, NO_MODEL, NO_SUM, NOTHING, SMALLEST, BaseModel, Layout
+from flobc.numerics.flat_vectors import LARGEST, NO_MODEL, NOTHING, SMALLEST, BaseModel, Layout
 from flobc.numerics.numba_support import Float32s, checked, kernel, read_only
-from flobc.numerics.thread_pool import for_each_range
+from flobc.numerics.thread_pool import for_each, for_each_range, split_into_tiles
 
 _LARGEST_CHANGE = 2.0**100
 _SMALLEST_CHANGE = 2.0**-95
@@ -58,11 +58,16 @@ class StepCoding:
         """How many steps together are no larger than a whole model; at least 1."""
         return max(1, 4 * self.layout.size // self.size_bytes)
 
+    def cut(self, start: int, stop: int) -> StepCoding:
+        """Return the coding of the coordinates ``[start, stop)``, which must be whole chunks."""
+        return StepCoding(self.layout.cut(start, stop), self.codec, self.chunk_size)
+
     def encode(self, target: Float32s, parent: Float32s, residual: Float32s | None) -> tuple[bytes, Float32s | None]:
         """Encode the step from one model towards another.
 
         Args:
-            target: The model that the rule and the optimiser ask for, float32[D]. It is overwritten.
+            target: The model that the rule and the optimiser ask for, float32[D]. It is overwritten with the
+                model that the step leads to.
             parent: The model from which the step starts, float32[D].
             residual: What the codec has left out of earlier steps, float32[D], or None.
 
@@ -82,7 +87,9 @@ class StepCoding:
             new_residual = checked(residual, np.float32, size, "rest").copy()
 
         encoder_input = EncoderInput(read_only(target), NO_MODEL, new_residual)
-        chunks, _ = encode_chunks(encoder_input, self.layout, self.codec, self.chunk_size, NO_SUM)
+        model = BaseModel(parent, shift=0, out=target).build_sum(size)
+        chunks, _ = encode_chunks(encoder_input, self.layout, self.codec, self.chunk_size, model)
+        _limit(target)
         return b"".join(chunks), new_residual if len(new_residual) else None
 
     def apply(self, parent: Float32s, step: bytes, out: Float32s | None = None) -> Float32s:
@@ -102,8 +109,15 @@ class StepCoding:
         size = self.layout.size
         model = BaseModel(checked(parent, np.float32, size, "parent"), shift=0, out=out).build_sum(size)
         chunks = [memoryview(step)[start:stop] for start, stop in itertools.pairwise(self._ends)]
-        decode_chunks(chunks, self.layout, self.codec, self.chunk_size, model)  # type: ignore[arg-type]
-        for_each_range(size, lambda start, stop: _limit(model.out[start:stop]))
+
+        def apply_tile(tile: tuple[int, int]) -> None:
+            start, stop = tile
+            part = model.cut(start, stop)
+            tile_chunks = chunks[start // self.chunk_size : -(-stop // self.chunk_size)]
+            decode_chunks(tile_chunks, self.layout.cut(start, stop), self.codec, self.chunk_size, part)  # type: ignore[arg-type]
+            _limit(part.out)
+
+        for_each(split_into_tiles(size, self.chunk_size), apply_tile)
         return model.out
 
 

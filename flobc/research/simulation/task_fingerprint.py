@@ -111,7 +111,7 @@ def _compute_fingerprint(prepared: PreparedChain, shards: Shards) -> Fingerprint
         settings = decode_train_settings(prepared.genesis.training)
 
     with limited_threads(), np.errstate(all="ignore"):
-        trial_update = train_briefly(task, model, shard, replace(settings, round=1), seed=0)
+        trial_update = train_briefly(task, model, shard, replace(settings, round=1), seed=0) - model
         test_metrics = measure(task, model, shards.test) if len(shards.test) else {}
         return {
             "the number of examples in the first shard": len(shard),

@@ -5,10 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 from flobc.adapters.filesystem.decryption_key_store import StoredSecrets
-from flobc.adapters.filesystem.stores import FileModels, FilePayloads
+from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.adapters.grpc import TlsSettings
 from flobc.adapters.kafka import KafkaSettings
 from flobc.chain.readers.remote_ledgers import RemoteReader
+from flobc.chain.validator_journal import ValidatorModels
 from flobc.learning.task_api.task import Vector
 from flobc.node.payload_transfer import is_genuine
 from flobc.node.peer_fetching import get_if_intact
@@ -22,7 +23,7 @@ class StudyReader(RemoteReader):
     def __init__(self, ledger: str, tls: TlsSettings, kafka: KafkaSettings, genesis: Genesis, validator: Path) -> None:
         super().__init__([ledger], tls, kafka, genesis)
         self._payloads = FilePayloads(validator / "payloads")
-        self._models = FileModels(validator / "models")
+        self._models = ValidatorModels(validator, genesis)
         self.secrets = StoredSecrets([validator / "secrets"], get_chain_id(genesis))
 
     def payload(self, update: bytes) -> Payload | None:

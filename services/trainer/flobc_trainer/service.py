@@ -35,6 +35,7 @@ from flobc.node.seeds import Durations
 from flobc.node.trainer import TrainerContext, TrainerNode, TrainerSpec, WrapTrainer
 from flobc.node.update_sender import UpdateSender, Upload
 from flobc.node.warm_up import warm_up_trainer
+from flobc.numerics.spare_arrays import keep_spare_arrays
 from flobc.ports.stores import Payload
 from flobc.ports.telemetry import NO_SPAN, Span, mark, within
 from flobc.ports.topics import Topic
@@ -137,6 +138,7 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer | 
 
         # Train until the loop stops.
         for spec, storage in trainers:
+            cleanup.callback(storage.close)
             host.add_trainer(spec if wrap is None else wrap(spec, context), storage)
         host.run()
 
@@ -147,6 +149,7 @@ def _tune_allocator_and_warm_up(genesis: Genesis) -> None:
     This happens before the trainers join the chain, because from then on the rounds wait for them.
     """
     keep_freed_models(model_bytes=FLOAT32_BYTES * genesis.model.size)
+    keep_spare_arrays()
     warm_up_trainer(genesis)
 
 

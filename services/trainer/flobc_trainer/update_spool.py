@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import threading
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -20,6 +21,7 @@ from flobc.adapters.filesystem.stores import (
     decode_model,
     encode_model,
 )
+from flobc.chain.validator_journal import LARGEST_SMALL_BYTES
 from flobc.errors import DataError, RemoteProtocolError
 from flobc.learning.task_api.task import Vector
 from flobc.node.topic_threads import find_last_headers
@@ -34,7 +36,6 @@ from flobc.runtime.settings import TrainerSettings
 
 _SIGNED = "signed"
 """Name of the folder with the last header that each trainer signed on each chain."""
-_CACHED_BYTES = 64 * 1024 * 1024
 
 logger = logging.getLogger(__name__)
 
@@ -98,6 +99,11 @@ class TrainerStorage:
             has_finished=self.finished is not None and self.finished.exists(),
         )
 
+    def close(self) -> None:
+        """Store what is only in memory."""
+        if isinstance(self.residuals, HeldResiduals):
+            self.residuals.save()
+
     def mark_finished(self) -> None:
         """Record that the trainer's script has reached its end."""
         if self.finished is not None:
@@ -126,30 +132,66 @@ def open_trainer(settings: TrainerSettings, chain_id: bytes, spec: TrainerSpec) 
     remove_unfinished(spool_directory)
     remove_unfinished(residuals_directory)
 
-    residual_store_class = _CachedResiduals if is_only_trainer else FileModels
     storage = TrainerStorage(
         spool=FilePayloads(spool_directory),
         signed=FileLastHeader(settings.data / _SIGNED, chain_id, key),
-        # Residuals are not flushed. At worst, a power failure leaves an older residual in a reused file, which is no
-        # worse than losing the residual.
-        residuals=residual_store_class(residuals_directory, fsync=False),
+        # The residuals of many trainers would not fit into memory.
+        residuals=HeldResiduals(residuals_directory)
+        if is_only_trainer
+        else FileModels(residuals_directory, fsync=False),
         finished=settings.data / f"finished-{chain_id.hex()[:16]}-{key.hex()[:16]}",
     )
     return StoredTrainer(spec, storage)
 
 
-class _CachedResiduals(FileModels):
-    """Also keeps the newest residual in memory, unless it is large. Its file is then read only after a restart."""
+class HeldResiduals(FileModels):
+    """Keeps in memory the residual that a trainer uses, and its newest one. Thread-safe.
 
-    _newest: tuple[bytes, Vector] | None = None
+    A large residual gets a file only when a newer one replaces it, or with ``save``. So a trainer that is killed loses
+    it. That costs a part of one update, while writing it would delay every round.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        # Files are not flushed. At worst, a power failure leaves an older residual in a reused file, which is no
+        # worse than losing the residual.
+        super().__init__(directory, fsync=False)
+        self._lock = threading.Lock()
+        self._held: dict[bytes, Vector] = {}
+        self._used: frozenset[bytes] = frozenset()
 
     def put(self, digest: bytes, model: Vector) -> None:
-        self._newest = (digest, model) if model.nbytes <= _CACHED_BYTES else None
-        super().put(digest, model)
+        """Add the newest residual."""
+        with self._lock:
+            replaced = {key: self._held.pop(key) for key in self._held.keys() - self._used}
+            self._held[digest] = model
+
+        self._write(replaced)
+        if model.nbytes <= LARGEST_SMALL_BYTES:
+            super().put(digest, model)
 
     def get(self, digest: bytes) -> Vector | None:
-        newest = self._newest
-        return newest[1] if newest is not None and newest[0] == digest else super().get(digest)
+        """Return a residual, or None."""
+        residual = self._held.get(digest)
+        return super().get(digest) if residual is None else residual
+
+    def keep_only(self, digests: frozenset[bytes]) -> None:
+        """Delete all residuals except these."""
+        with self._lock:
+            self._used = digests
+            self._held = {key: residual for key, residual in self._held.items() if key in digests}
+        super().keep_only(digests)
+
+    def save(self) -> None:
+        """Store the residuals that are only in memory. A failure is only logged."""
+        try:
+            self._write(self._held.copy())
+        except OSError as error:
+            logger.warning("Cannot store the residual of an update (%s), so it is lost; free disk space.", error)
+
+    def _write(self, residuals: dict[bytes, Vector]) -> None:
+        for digest, residual in residuals.items():
+            if not self.has(digest):
+                super().put(digest, residual)
 
 
 class SavedModelFiles:

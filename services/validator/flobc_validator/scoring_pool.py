@@ -3,6 +3,10 @@
 Theory of operation: each trainer belongs to one worker, which opens, checks and keeps its updates. For a round's
 model, each worker adds its own updates, and later compares them with the reference. The first worker does all that
 needs the whole model. It can also read every update from the disk, which it does for rules that compare updates.
+
+With a large model, the newest vectors are only in the first worker's memory. A round's updates are on the disk before
+the validator's ready, so a new worker can replay the journal. Checkpoints are written after a block, while trainers
+train (:mod:`flobc.chain.validator_journal`).
 """
 
 from __future__ import annotations
@@ -20,20 +24,25 @@ from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 import psutil
 
-from flobc.adapters.filesystem.stores import FileModels, FileSteps
+from flobc.adapters.filesystem.stores import FilePayloads, FileSteps
 from flobc.adapters.prometheus import Metrics
 from flobc.chain.liar_tolerance import describe_unused
-from flobc.errors import DataError, FlobcError, TransientError
-from flobc.host.process_memory import (
-    collecting_rarely,
+from flobc.chain.validator_journal import (
+    CHECKPOINT_ROUNDS,
+    LATE_ROUNDS,
+    CertifiedRound,
+    Journal,
+    ValidatorModels,
+    has_large_vectors,
 )
+from flobc.errors import DataError, FlobcError, TransientError
+from flobc.host.process_memory import FLOAT32_BYTES, collecting_rarely
 from flobc.host.process_pool import PoolFactory, ProcessPool, WorkerDied
 from flobc.learning.task_api.trigger_results import TriggerResult
-from flobc.node.retention import LINGERING_ROUNDS
 from flobc.ports.telemetry import get_current_trace, within
 from flobc.protocol.blocks import EMPTY_BODY, Block, Body, Header
 from flobc.protocol.consensus.ballots import MAX_LIST_LENGTH
-from flobc.protocol.consensus.state import ClosedRound, build_closed_round
+from flobc.protocol.consensus.state import ClosedRound
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Measurement, RoundResult, UpdateHeader, Vote
 from flobc.protocol.params import RULES, ChainParams
@@ -46,6 +55,7 @@ from flobc.runtime.settings import ValidatorSettings
 if TYPE_CHECKING:
     from flobc.learning.task_api.task import Vector
     from flobc.node.round_results import Summand
+    from flobc.numerics.directions import Reference
     from flobc.numerics.numba_support import Float64s
     from flobc_validator.scoring_worker import ScoringWorker
 
@@ -88,14 +98,6 @@ class _Round(NamedTuple):
     restart: bool
 
 
-class _Certified(NamedTuple):
-    """A certified block, with what is needed to compute its model."""
-
-    block: Block
-    parent: Header
-    params: ChainParams
-
-
 class ScoringProcesses:
     """A ``Scorer`` that uses worker processes, each with its own task, shard and engine.
 
@@ -110,6 +112,9 @@ class ScoringProcesses:
         pools: Builds the workers. By default, each is a new interpreter.
         on_nonfinite_loss: Called with the cause when the validator's shard no longer gives a finite loss, and with
             None when it does again. It runs on a worker thread.
+
+    Attributes:
+        journal: The certified rounds whose vectors are not stored.
     """
 
     def __init__(
@@ -127,10 +132,14 @@ class ScoringProcesses:
         self._pools = pools or PoolFactory()
         self._on_nonfinite_loss = on_nonfinite_loss
 
-        self._models = FileModels(settings.data / "models")
+        self._models = ValidatorModels(settings.data, genesis)
         self._steps = FileSteps(settings.data / "steps")
-        self._certified: deque[_Certified] = deque(maxlen=LINGERING_ROUNDS + 1)
-        self._catching_up = threading.Lock()
+        self._payloads = FilePayloads(settings.data / "payloads")
+        self.journal = Journal(settings.data, genesis)
+        self._has_large_vectors = has_large_vectors(genesis)
+        self._computed_model = b""  # the newest model whose vectors the first worker has computed
+        self._disk_work = ThreadPoolExecutor(1, "flobc-disk")
+
         self._has_triggers: bool | None = None
         self._has_nonfinite_loss: bool | None = False
 
@@ -198,6 +207,8 @@ class ScoringProcesses:
         Raises:
             TransientError: If a worker has ended or cannot continue now.
         """
+        if self._has_large_vectors:  # an early start, so that ``aggregate`` need not wait for the disk
+            self._start_disk_work(partial(self._payloads.flush, [duty.update for duty in duties]))
         return self._map(_score, duties, [duty.header for duty in duties], elapsed_ms)
 
     def assess(self, duty: Assess) -> Measurement:
@@ -218,8 +229,8 @@ class ScoringProcesses:
         cosines = None  # the first worker then computes all cosines itself
         if self._is_worth_dividing(len(headers)) and not scoring.params.scoring.is_plugin:
             self._add_in_parts(_Round(scoring.params, scoring.body, duty.parent, scoring.restart))
-            directions = self._call(_find_directions, duty)
-            cosines = self._map(_compare, headers, headers, directions)
+            reference = self._call(_build_reference, duty)
+            cosines = self._map(_compare, headers, headers, reference)
         return self._call(_assess, duty, cosines)
 
     def read_boxes(self, headers: Sequence[UpdateHeader]) -> list[bytes]:
@@ -232,22 +243,27 @@ class ScoringProcesses:
         return self._call(_read_boxes, tuple(headers))
 
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
-        """Aggregate a closed round, and store its step and its vectors.
+        """Aggregate a closed round, store its step, and make sure that its vectors survive a power failure.
 
         Raises:
             NotFoundError: If no node has a payload, the parent model or one of its moments at the moment.
-            TransientError: If a worker has ended or cannot continue now.
+            TransientError: If a worker has ended or cannot continue now, or the disk does not take the updates.
         """
         self._catch_up()
-        return self._aggregate(closed, parent)
 
-    def _aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         is_plugin = closed.params.aggregation.rule not in RULES  # only a plug-in reads the votes
         body = replace(closed.body, votes=closed.body.votes if is_plugin else (), passes=())
-
         if self._is_worth_dividing(len(body.decisions)):
             self._add_in_parts(_Round(closed.params, body, parent, closed.template.restart))
-        return self._call(_aggregate, ClosedRound(closed.params, closed.template, body), parent)
+        result = self._call(_aggregate, ClosedRound(closed.params, closed.template, body), parent)
+        self._computed_model = result.model
+
+        try:
+            if self._has_large_vectors:
+                self._payloads.flush(body.updates)
+        except OSError as error:
+            raise TransientError(f"Cannot store the round's updates ({error}); free disk space.", RETRY_S) from error
+        return result
 
     def _is_worth_dividing(self, updates: int) -> bool:
         """Return whether it pays to let all workers add and compare this many updates."""
@@ -289,43 +305,104 @@ class ScoringProcesses:
         self._catch_up()
         return self._call(_measure_triggers, model)
 
-    def keep_models(self, digests: frozenset[bytes]) -> None:
-        """Delete all models and steps except these, and except the vectors that ``_catch_up`` still needs."""
-        parent_vectors = [
-            parent.vectors for block, parent, _ in tuple(self._certified) if not self._has_vectors(block.header)
-        ]
-        self._models.keep_only(digests.union(*parent_vectors))
-        self._steps.keep_only(digests)
-
     def on_certified(self, block: Block, parent: Header, params: ChainParams) -> None:
         """Register a block that was certified under ``params``, perhaps before this validator had aggregated it."""
-        self._certified.append(_Certified(block, parent, params))
+        self.journal.append(CertifiedRound(block, parent, params))
 
-    def _has_vectors(self, header: Header) -> bool:
-        return all(map(self._models.has, header.vectors))
+    def keep_models(self, digests: frozenset[bytes]) -> None:
+        """Delete all models and steps except these and those that the journal needs. Then start a due checkpoint."""
+        rounds = self.journal.rounds
+        checkpoints = [certified.parent for certified in rounds if self._is_stored(certified.parent)]
+        being_fetched = [certified.parent for certified in rounds[-LATE_ROUNDS:]]
+        self._models.keep_only(digests.union(*(header.vectors for header in checkpoints + being_fetched)))
+        self._steps.keep_only(digests.union(_list_steps(rounds)))
+        self._start_disk_work(partial(self._shorten_journal, digests))
+
+    def get(self, digest: bytes) -> Vector | None:
+        """Return a vector for another node, or None.
+
+        A node that asks for a vector of the newest block usually needs the others too, so all are stored first.
+
+        Raises:
+            DataError: If the vector is damaged.
+            TransientError: If it cannot be stored now.
+        """
+        for certified in self.journal.rounds[-1:]:
+            header = certified.block.header
+            # A worker that lacks the vectors may be waiting for the very node that asks.
+            if digest in header.vectors and header.model == self._computed_model:
+                self.store_checkpoint()
+        return self._models.get(digest)
+
+    def store_checkpoint(self) -> None:
+        """Store the vectors of the newest certified block, unless they are stored or cannot be computed here.
+
+        Raises:
+            TransientError: If they cannot be computed or stored now.
+        """
+        rounds = self.journal.rounds
+        if rounds and not self._is_stored(rounds[-1].block.header):
+            self._call(_store_checkpoint, rounds)
 
     def _catch_up(self) -> None:
-        """Compute the models of the newest blocks that were certified before this validator had aggregated them.
+        """Have the first worker compute the vectors of the newest certified block, unless it can read them."""
+        rounds = self.journal.rounds
+        if not rounds:
+            return
 
-        The validator could fetch these models from others, but the updates that it already has are much smaller. A
-        validator that was late once would otherwise fetch so much that it would be late in every round.
+        newest = rounds[-1].block.header
+        needs_worker = self._has_large_vectors or not self._is_stored(newest)
+        if needs_worker and self._call(_catch_up, rounds):
+            self._computed_model = newest.model
+
+    def _is_stored(self, header: Header) -> bool:
+        return all(map(self._models.has, header.vectors))
+
+    def _shorten_journal(self, kept_digests: frozenset[bytes]) -> None:
+        """Store a checkpoint if one is due, and drop the rounds before the newest one from the journal.
+
+        Those of their models that must be kept, such as the best one, are stored first.
         """
-        with self._catching_up:
-            recent_blocks = tuple(self._certified)  # a copy, because the loop appends to it
-            if not recent_blocks or self._has_vectors(recent_blocks[-1].block.header):
-                return
+        rounds = self.journal.rounds
+        if self._has_large_vectors:
+            self._steps.flush(_list_steps(rounds[-1:]))
+            if self._is_checkpoint_due(rounds[self._count_covered(rounds) :]):
+                self.store_checkpoint()
 
-            for certified in recent_blocks:
-                block = certified.block
-                if not self._has_vectors(certified.parent) or self._has_vectors(block.header):
-                    continue
+        covered = rounds[: self._count_covered(rounds)]
+        if covered:
+            kept_models = kept_digests.intersection(certified.block.header.model for certified in covered)
+            if self._has_large_vectors and not all(map(self._models.has, kept_models)):
+                self._call(_save, kept_models)
+            self.journal.drop_through(covered[-1].block.height)
 
-                try:
-                    self._aggregate(build_closed_round(block, certified.params), certified.parent)
-                except FlobcError as error:
-                    logger.info("fetching the model of block %d instead of computing it: %s", block.height, error)
-                    with suppress(ValueError):  # so that it is not tried again
-                        self._certified.remove(certified)
+    def _count_covered(self, rounds: Sequence[CertifiedRound]) -> int:
+        """Return how many of the journal's rounds lead up to the newest checkpoint."""
+        counts = (count for count, certified in enumerate(rounds, 1) if self._is_stored(certified.block.header))
+        return max(counts, default=0)
+
+    def _is_checkpoint_due(self, rounds: Sequence[CertifiedRound]) -> bool:
+        """Return whether the rounds since the checkpoint are too many, or their updates larger than a new one."""
+        if not rounds:
+            return False
+
+        update_bytes = sum(header.size_bytes for certified in rounds for header in certified.block.body.headers)
+        checkpoint_bytes = len(rounds[-1].block.header.vectors) * FLOAT32_BYTES * self._genesis.model.size
+        return len(rounds) >= CHECKPOINT_ROUNDS or update_bytes > checkpoint_bytes
+
+    def _start_disk_work(self, work: Callable[[], None]) -> None:
+        """Run ``work`` on a thread for which no round waits. A failure is logged; a later call makes up for it."""
+
+        def attempt() -> None:
+            try:
+                work()
+            except (FlobcError, OSError) as error:
+                if not self._closed:
+                    logger.warning("This validator cannot store its model or updates now: %s", error)
+
+        with self._lock:
+            if not self._closed:
+                self._disk_work.submit(attempt)
 
     def drop_updates(self, updates: Collection[bytes]) -> None:
         """Make the workers evict these updates from their caches."""
@@ -349,6 +426,7 @@ class ScoringProcesses:
             self._closed = True
             for pool in self._workers:
                 pool.kill()
+        self._disk_work.shutdown(cancel_futures=True)
 
     def _divide(self, headers: Sequence[UpdateHeader]) -> dict[int, list[int]]:
         """Return, for each worker, the positions in ``headers`` of the updates that belong to that worker.
@@ -428,6 +506,10 @@ class ScoringProcesses:
         return self._pools.build(1, partial(_begin, self._settings, self._genesis))
 
 
+def _list_steps(rounds: Sequence[CertifiedRound]) -> list[bytes]:
+    return [step for certified in rounds if (step := certified.block.header.model_step) is not None]
+
+
 def watch_workers(list_workers: Callable[[], Sequence[int]], loop: EventLoop) -> None:
     """Poll the CPU time and memory of a validator's scoring processes, because these processes serve no metrics."""
     counted_s: dict[int, float] = {}
@@ -484,6 +566,22 @@ def _prepare() -> tuple[bool, int, str | None]:
     return bool(_worker.probes), _worker.steps_per_model, _worker.why_unused
 
 
+def _catch_up(rounds: Sequence[CertifiedRound]) -> bool:
+    """Compute the vectors of the last round if that is possible, and return whether the worker has them."""
+    with suppress(TransientError):  # the next job fetches them instead
+        _worker.rounds.catch_up(rounds)
+    return _worker.rounds.has_vectors(rounds[-1].block.header)
+
+
+def _store_checkpoint(rounds: Sequence[CertifiedRound]) -> None:
+    _worker.rounds.catch_up(rounds)
+    _worker.rounds.store_checkpoint()
+
+
+def _save(digests: frozenset[bytes]) -> None:
+    _worker.vectors.save(digests)
+
+
 def _evaluate(duty: EvaluateBase) -> BaseEvaluation:
     """Evaluate a certified model, or raise _NoLoss if that is impossible on this shard."""
     try:
@@ -533,15 +631,16 @@ def _combine(round_inputs: _Round, peaks: Sequence[Vector], sums: Sequence[Float
     )
 
 
-def _find_directions(duty: Assess) -> list[Vector]:
-    return _worker.scorer.find_directions(duty)
+def _build_reference(duty: Assess) -> Reference:
+    return _worker.scorer.build_reference(duty)
 
 
-def _compare(headers: Sequence[UpdateHeader], directions: Sequence[Vector]) -> list[list[float]]:
-    return list(_worker.engine.compute_cosines(headers, directions).tolist())
+def _compare(headers: Sequence[UpdateHeader], reference: Reference) -> list[list[float]]:
+    return list(_worker.engine.compute_cosines(headers, reference).tolist())
 
 
 def _assess(duty: Assess, cosines: list[list[float]] | None) -> Measurement:
+    _worker.rounds.require_current(duty.parent)
     return _worker.scorer.assess(duty, cosines)
 
 
@@ -554,4 +653,5 @@ def _read_boxes(headers: tuple[UpdateHeader, ...]) -> list[bytes]:
 
 
 def _aggregate(closed: ClosedRound, parent: Header) -> RoundResult:
+    _worker.rounds.require_current(parent)
     return _worker.scorer.aggregate(closed, parent)

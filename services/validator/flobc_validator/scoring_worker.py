@@ -18,6 +18,7 @@ from pathlib import Path
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSteps
 from flobc.adapters.grpc import BlobClient
+from flobc.chain.validator_journal import ValidatorModels, has_large_vectors
 from flobc.errors import DataError, FlobcError, UsageError, describe_origin
 from flobc.host.process_memory import (
     FLOAT32_BYTES,
@@ -43,6 +44,7 @@ from flobc.node.payload_encryption import PayloadReader
 from flobc.node.peer_fetching import FetchedModels, get_payload
 from flobc.node.validator_jobs import LocalScorer
 from flobc.node.warm_up import warm_up_validator
+from flobc.numerics.spare_arrays import keep_spare_arrays
 from flobc.preparation.data_shards import find_nonfinite_validation_value, find_source, load_validation_shard
 from flobc.preparation.genesis_builder import compute_first_model, validate_same_model
 from flobc.protocol.genesis import Genesis, get_chain_id
@@ -50,10 +52,13 @@ from flobc.protocol.roles.optimizer_access import build_credential
 from flobc.runtime.service_logs import LoggedOutput, set_up_logging
 from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
 from flobc_validator.reading_stores import open_reading_stores
+from flobc_validator.working_set import RoundFollower, WorkingSet
 
 logger = logging.getLogger(__name__)
 
 CACHE_BYTES = 128 * 1024 * 1024
+OVERWRITTEN_BYTES = 128 * 1024 * 1024
+"""Moments and residuals above this size are overwritten. That saves a third of the memory, but repeats a pass."""
 
 
 @dataclass(frozen=True)
@@ -62,6 +67,8 @@ class ScoringWorker:
 
     Attributes:
         engine: Decodes and aggregates updates, and fetches what is missing from other validators.
+        vectors: The engine's store.
+        rounds: Keeps ``vectors`` at the newest certified block.
         scorer: Evaluates and scores on the validator's shard.
         probes: The examples with which models are tested for backdoors; empty without triggers.
         find_nonfinite_value: Returns where the shard has a NaN or an infinite value, or None.
@@ -70,6 +77,8 @@ class ScoringWorker:
     """
 
     engine: LearningEngine
+    vectors: WorkingSet
+    rounds: RoundFollower
     scorer: LocalScorer
     probes: Sequence[Probe]
     find_nonfinite_value: Callable[[], str | None]
@@ -105,6 +114,7 @@ def start_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker
     renew_default_generators()  # forks would all draw the same numbers
     keep_freed_memory()
     keep_freed_models(model_bytes=FLOAT32_BYTES * genesis.model.size)
+    keep_spare_arrays()
 
     try:
         worker = _load_worker(settings, genesis)
@@ -124,7 +134,7 @@ def _load_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker
     allow_rules(settings.allow_rules.split(","))
     require_rules(genesis.params)
     prepare_worker()  # after the task has loaded its library
-    engine = _build_engine(task, genesis, settings)
+    engine, vectors = _build_engine(task, genesis, settings)
 
     assignment = settings.get_shard_assignment()
     shard = load_validation_shard(task, assignment, len(genesis.trainers))
@@ -140,6 +150,8 @@ def _load_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker
 
     return ScoringWorker(
         engine=engine,
+        vectors=vectors,
+        rounds=RoundFollower(engine, vectors),
         scorer=scorer,
         probes=build_probes(task, find_source(settings.data_sets, settings.seed), shard),
         find_nonfinite_value=lambda: find_nonfinite_validation_value(task, assignment, len(genesis.trainers)),
@@ -166,8 +178,8 @@ def load_common_examples(genesis: Genesis, path: Path) -> tuple[CommonExamples |
     return common_examples, None
 
 
-def _build_engine(task: Task, genesis: Genesis, settings: ValidatorSettings) -> LearningEngine:
-    """Return an engine on the validator's stores, which fetches what they lack from the other validators."""
+def _build_engine(task: Task, genesis: Genesis, settings: ValidatorSettings) -> tuple[LearningEngine, WorkingSet]:
+    """Return an engine and its store of vectors. It fetches what the validator lacks from the other validators."""
     peers = find_validator_addresses(settings.validators)
     client = None
     if peers:
@@ -175,16 +187,21 @@ def _build_engine(task: Task, genesis: Genesis, settings: ValidatorSettings) -> 
         client = BlobClient(peers, settings.build_tls(), sign=sign, genesis=genesis)
 
     payloads = FilePayloads(settings.data / "payloads", fsync=False)
-    return LearningEngine(
+    stored = FetchedModels(ValidatorModels(settings.data, genesis), client.get_model if client else None)
+    vectors = WorkingSet(stored, writes_through=not has_large_vectors(genesis))
+
+    engine = LearningEngine(
         task,
         genesis,
-        models=FetchedModels(FileModels(settings.data / "models"), client.get_model if client else None),
+        models=vectors,
         load_payload=functools.partial(get_payload, payloads, client.get_payload if client else None),
         cache_bytes=CACHE_BYTES,
         reader=build_reader(settings, genesis),
-        # A ledger that cannot get a step fetches the model, so steps need not survive a power failure.
+        # No seal waits for the step to reach the disk, because it follows from the vectors or updates that have.
         steps=FileSteps(settings.data / "steps", fsync=False),
+        overwrites_state=FLOAT32_BYTES * genesis.model.size > OVERWRITTEN_BYTES,
     )
+    return engine, vectors
 
 
 def _ensure_first_model(task: Task, genesis: Genesis, settings: ValidatorSettings) -> None:

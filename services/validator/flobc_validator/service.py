@@ -3,8 +3,8 @@
 Theory of operation:
 - *In*: records of the chain's log and updates from the updates topic (Kafka); missing models and payloads from other
   validators (gRPC).
-- *State*: the chain's state, computed from the log. On disk: payloads, steps, models, its last seal with that round,
-  and a snapshot with the offsets of both topics.
+- *State*: the chain's state, computed from the log. On disk: payloads, steps, models, the journal since they were
+  stored, its last seal with that round, and a snapshot with the offsets of both topics.
 - *Out*: votes, readys, seals and other signed records to the log. Payloads, steps and models over gRPC.
 - *Why it is safe*: what a validator has to do follows from the log alone. After a restart it first reads the log to its
   end, so it does not repeat messages that the log already contains. Its seal is on disk before it is sent, so it never
@@ -73,6 +73,7 @@ from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
 from flobc.runtime.study_guard import ServiceChain, load_chain
 from flobc.runtime.tracing import list_trace_ids
 from flobc_validator.best_model_keeper import BestModelKeeper
+from flobc_validator.journaled_payloads import JournaledPayloads
 from flobc_validator.log_recovery import LogRecovery
 from flobc_validator.reading_stores import open_reading_stores
 from flobc_validator.scoring_pool import ScoringProcesses, watch_workers
@@ -132,7 +133,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop, pools: PoolFacto
         # Serve the stores to other nodes. The server starts before Kafka answers, and reports that it is not ready.
         # ``access`` decides which clients may fetch which vector, because the optimiser's state can be private.
         access = VectorAccess(genesis, runs_plugins=bool(settings.allow_rules))
-        server = _build_server(settings, genesis, stores, snapshot_store, access=access, loop=loop)
+        server = _build_server(settings, genesis, stores, snapshot_store, vectors=scorer, access=access, loop=loop)
         cleanup.callback(server.stop, SERVER_STOP_S)
         address = server.start(settings.listen)
         logger.info("serving payloads, steps and models on %s", address)
@@ -190,6 +191,7 @@ def _build_server(
     stores: ValidatorStores,
     snapshots: Snapshots,
     *,
+    vectors: ScoringProcesses,
     access: VectorAccess,
     loop: EventLoop,
 ) -> BlobServer:
@@ -200,7 +202,7 @@ def _build_server(
     server = BlobServer(
         genesis,
         stores.payloads,
-        stores.models,
+        vectors,
         tls=settings.build_tls(),
         meter=loop.metrics,
         tracer=loop.tracer,
@@ -253,13 +255,16 @@ def _collect_parts(
 ) -> ServiceParts:
     """Return the parts of a ``ValidatorService`` that works with the stores on disk and with scoring processes."""
     # When a key for decrypting updates is deleted, the scoring processes must forget what they derived from it.
-    reading = None if stores.reading is None else replace(stores.reading, drop_sessions=scorer.drop_sessions)
+    # Before that, they store a checkpoint, because no restart can replay these updates afterwards.
+    reading = stores.reading
+    if reading is not None:
+        reading = replace(reading, drop_sessions=scorer.drop_sessions, release_updates=scorer.store_checkpoint)
 
     return ServiceParts(
         chain=chain,
         identity=identity,
         scorer=scorer,
-        payloads=stores.payloads,
+        payloads=JournaledPayloads(stores.payloads, scorer.journal),
         seals=stores.seals,
         caches=scorer,
         topics=topics,
@@ -360,7 +365,7 @@ def open_stores(settings: ValidatorSettings, genesis: Genesis) -> ValidatorStore
     Raises:
         UsageError: If FLOBC_INITIAL_MODEL does not have the first model.
     """
-    for name in ("payloads", "models", "steps", "sketches", "seals", "reading", "secrets"):
+    for name in ("payloads", "models", "steps", "journal", "sketches", "seals", "reading", "secrets"):
         (settings.data / name).mkdir(exist_ok=True)
         remove_unfinished(settings.data / name)
 
@@ -373,7 +378,7 @@ def open_stores(settings: ValidatorSettings, genesis: Genesis) -> ValidatorStore
             )
         models.put(genesis.initial_model, first_model)
 
-    # Payloads need not be flushed to disk, because they were read from Kafka, which has stored them already.
+    # Kafka has stored the payloads already, so only those that a restart would replay are flushed to disk, later.
     payloads = FilePayloads(settings.data / "payloads", fsync=False)
     reading = open_reading_stores(settings, genesis)
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels
+from flobc.adapters.memory_stores import MemoryBlocks
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.best_model import find_best
 from flobc.chain.export import export_chain
@@ -24,7 +24,7 @@ from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
 from tests.support.memory_peers import MemoryLedgerPeer
-from tests.support.memory_stores import MemoryCheckpoints, MemoryModelIndex, MemoryStates, MemorySteps
+from tests.support.memory_stores import LedgerModels, MemoryCheckpoints, MemoryModelIndex, MemoryStates, MemorySteps
 from tests.support.memory_topics import MemoryBroker
 from tests.support.small_chain import (
     ROUNDS,
@@ -72,7 +72,7 @@ class Simulation:
     def __init__(self, genesis: Genesis) -> None:
         self.genesis = genesis
         self.blocks = MemoryBlocks(build_initial_state(genesis).head_digest)
-        self.states, self.models = MemoryStates(), MemoryModels()
+        self.states, self.models = MemoryStates(), LedgerModels()
         self.index = MemoryModelIndex()
         self.left: int | None = None
 

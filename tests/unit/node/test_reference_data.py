@@ -152,4 +152,4 @@ def test_a_task_that_divides_its_data_ignores_common_examples() -> None:
 
     assert references.data.refusal == "the task divides its data itself"
     assert references.list_filled_losses([(b"model", model)]) == []
-    assert references.list_common_sketches(b"model", model, 1, GENESIS.training) == []
+    assert references._common_examples is None, "they give no public direction either"

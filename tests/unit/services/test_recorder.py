@@ -14,7 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from numpy.typing import NDArray
 
-from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels
+from flobc.adapters.memory_stores import MemoryBlocks
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.model_history import SHORTEST_INTERVAL, ModelHistory
 from flobc.errors import StoreFullError, TransientError
@@ -28,7 +28,7 @@ from flobc_ledger.recorder import GROW_MS, RETRY_MS, Recorder
 from flobc_ledger.service import LedgerService
 from tests.support.dialogue import Chain
 from tests.support.hand_scheduler import HandScheduler
-from tests.support.memory_stores import MemoryCheckpoints, MemoryModelIndex, MemoryStates, MemorySteps
+from tests.support.memory_stores import LedgerModels, MemoryCheckpoints, MemoryModelIndex, MemoryStates, MemorySteps
 from tests.support.memory_topics import MemoryBroker
 from tests.support.stepped_chain import SteppedChain
 
@@ -68,7 +68,7 @@ class Simulation:
 
     def __post_init__(self) -> None:
         self.blocks = MemoryBlocks(build_initial_state(self.chain.genesis).head_digest)
-        self.states, self.models = MemoryStates(), MemoryModels()
+        self.states, self.models = MemoryStates(), LedgerModels()
         self.checkpoints, self.steps, self.index = MemoryCheckpoints(), MemorySteps(), MemoryModelIndex()
 
     @property

@@ -13,7 +13,6 @@ from flobc.chain.round_observers import Observer, RoundReport
 from flobc.node.aggregation import UpdateEngine
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.validator_jobs import LocalScorer
-from flobc.numerics.codecs.chunking import EncodedSource
 from flobc.research.simulation import engine
 from tests.support.simulations import simulate_text
 
@@ -62,7 +61,7 @@ def test_no_function_grows_faster_than_the_number_of_trainers(sync: str, has_net
 
 
 def test_shortcuts_save_work_and_give_the_same_chain(monkeypatch: pytest.MonkeyPatch) -> None:
-    """ROUND-8, JOINT-3: only attackers' updates are checked, updates are decoded for all validators, and share jobs."""
+    """ROUND-8, JOINT-3: only attackers' updates are checked, and updates share jobs."""
     calls: list[str] = []
 
     def count_calls(owner: type, name: str) -> None:
@@ -82,16 +81,13 @@ def test_shortcuts_save_work_and_give_the_same_chain(monkeypatch: pytest.MonkeyP
         return result.state.head_digest, counts
 
     count_calls(UpdateEngine, "check")
-    count_calls(EncodedSource, "read")
     count_calls(LocalScorer, "score")
     head, fewer = run_chain()
 
     monkeypatch.setattr(LearningEngine, "remember_faultless", lambda *_: None)
-    monkeypatch.setattr(engine, "DECODED_BYTES", 0)
     monkeypatch.setattr(engine, "can_check_together", lambda _: False)
     plain_head, more = run_chain()
 
     assert head == plain_head
     assert (fewer["check"], more["check"]) == (2 * 7, 2 * 70)
-    assert fewer["read"] < more["read"]
     assert fewer["score"] < more["score"]

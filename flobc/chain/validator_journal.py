@@ -1,0 +1,169 @@
+"""The certified rounds since a validator last stored its whole vectors, and the models that follow from them (ADR 113).
+
+Theory of operation: a large model, its moments and its residual are far larger than a round's updates. So a validator
+keeps them in memory, and stores them only now and then, as a *checkpoint*. Its *journal* has the blocks since then, and
+their updates and steps stay on disk. Any reader of the directory gets a model from the checkpoint and the steps. The
+moments and the residual follow only from aggregating the updates again, which the validator does after a restart.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
+from flobc.adapters.filesystem.stores import MAX_BLOCK_BYTES, FileModels, FileSteps
+from flobc.errors import DataError, PayloadFault, RemoteProtocolError
+from flobc.host.process_memory import FLOAT32_BYTES
+from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.protocol.blocks import Block, Header
+from flobc.protocol.encoding import decode, encode
+from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.protocol.params import ChainParams
+
+if TYPE_CHECKING:
+    from flobc.learning.task_api.task import Vector
+
+LARGEST_SMALL_BYTES = 1 << 24
+"""Vectors up to this size are stored in every round, which takes no longer than flushing the round's updates."""
+CHECKPOINT_ROUNDS = 16
+"""A checkpoint follows after at most this many rounds. Reading keys change as often, which needs one anyway."""
+LATE_ROUNDS = 3
+"""A validator that is late by up to this many blocks computes their vectors, instead of fetching them."""
+
+logger = logging.getLogger(__name__)
+
+
+def has_large_vectors(genesis: Genesis) -> bool:
+    """Return whether the nodes of a chain keep their vectors in memory, and store them rarely."""
+    return FLOAT32_BYTES * genesis.model.size > LARGEST_SMALL_BYTES
+
+
+@dataclass(frozen=True)
+class CertifiedRound:
+    """A certified block, with the header of its parent and the params of its round."""
+
+    block: Block
+    parent: Header
+    params: ChainParams
+
+
+class Journal:
+    """The rounds after a validator's checkpoint. They are files only if the chain has large vectors. Thread-safe.
+
+    Args:
+        directory: The validator's directory. Damaged rounds in it, and those of other chains, are ignored.
+        genesis: The chain.
+
+    Attributes:
+        rounds: The rounds, oldest first.
+    """
+
+    def __init__(self, directory: Path, genesis: Genesis) -> None:
+        self._folder = directory / "journal"
+        self._has_files = has_large_vectors(genesis)
+        # Only a validator that is far behind, or that cannot write its checkpoint, reaches this limit.
+        self._max_rounds = 2 * CHECKPOINT_ROUNDS if self._has_files else LATE_ROUNDS
+        self._lock = threading.Lock()
+
+        stored_rounds = filter(None, map(_read_round, sorted(self._folder.glob("*.round"))))
+        self.rounds = tuple(item for item in stored_rounds if item.parent.chain == get_chain_id(genesis))
+
+    def append(self, certified: CertifiedRound) -> None:
+        """Add a round, unless a validator reads it in the log again after a restart. A failure is only logged."""
+        height = certified.block.height
+        with self._lock:
+            if self.rounds and height <= self.rounds[-1].block.height:
+                return
+            self.rounds = (*self.rounds, certified)
+        self.drop_through(height - self._max_rounds)
+
+        try:
+            if self._has_files:
+                write_atomically(self._get_path(height), [encode(certified)])
+        except OSError as error:
+            logger.error(
+                "Cannot store block %d (%s), so a restart needs another validator's model; free disk space.",
+                height,
+                error,
+            )
+
+    def drop_through(self, height: int) -> None:
+        """Delete the rounds up to this height."""
+        with self._lock:
+            dropped = [item for item in self.rounds if item.block.height <= height]
+            self.rounds = self.rounds[len(dropped) :]
+
+        for item in dropped if self._has_files else ():
+            with suppress(OSError):  # the next start finds the file, and tries again
+                self._get_path(item.block.height).unlink()
+
+    def _get_path(self, height: int) -> Path:
+        return self._folder / f"{height:020d}.round"
+
+
+def _read_round(path: Path) -> CertifiedRound | None:
+    try:
+        data = read_regular(path, MAX_BLOCK_BYTES)
+        return None if data is None else decode(CertifiedRound, data)
+    except (DataError, RemoteProtocolError) as error:
+        logger.warning("The file %s is damaged (%s), so the models after it cannot be computed here.", path, error)
+        return None
+
+
+class ValidatorModels(FileModels):
+    """The vectors in a validator's directory. ``get`` also computes the models of the rounds in its journal.
+
+    Args:
+        directory: The validator's directory, which other processes may write meanwhile.
+        genesis: The chain, which says how steps are encoded.
+    """
+
+    def __init__(self, directory: Path, genesis: Genesis) -> None:
+        super().__init__(directory / "models")
+        self._validator_directory = directory
+        self._genesis = genesis
+
+    def get(self, digest: bytes) -> Vector | None:
+        """Return a vector of shape (D,), or None.
+
+        Raises:
+            DataError: If its file, or a step that leads to it, is damaged.
+        """
+        stored = super().get(digest)
+        if stored is not None:
+            return stored
+
+        # Go back from the wanted model to a stored one.
+        step_digests: list[bytes] = []
+        origin = digest
+        for certified in reversed(Journal(self._validator_directory, self._genesis).rounds):
+            header = certified.block.header
+            if header.model == origin and header.model_step is not None:
+                step_digests.insert(0, header.model_step)
+                origin = certified.parent.model
+                if (model := super().get(origin)) is not None:
+                    return self._apply_steps(model, step_digests, digest)
+        return None
+
+    def _apply_steps(self, model: Vector, step_digests: list[bytes], digest: bytes) -> Vector | None:
+        """Overwrite ``model`` with the one that these steps lead to, and check it. Return None if a step is missing."""
+        from flobc.learning.task_api.model_spec import build_step_coding  # noqa: PLC0415 - it loads numpy
+
+        coding = build_step_coding(self._genesis)
+        steps = FileSteps(self._validator_directory / "steps")
+        if not all(map(steps.has, step_digests)):
+            return None
+
+        with suppress(PayloadFault):
+            for step_digest in step_digests:
+                coding.apply(model, steps.get(step_digest) or b"", out=model)
+            if compute_model_digest(model, coding.chunk_size) == digest:
+                return model
+        raise DataError(
+            f"The steps in {self._validator_directory} do not lead to model {digest.hex()[:12]}; fetch it again."
+        )

@@ -1,0 +1,210 @@
+"""Directions in which training moves a model, and the reference that a validator makes of them (JOINT-3).
+
+Theory of operation: a direction only serves dot products with updates, whose rounding errors cancel out. So it is
+stored with one byte for each coordinate, and a unit for each block. This changes a cosine by about 0.01 / sqrt(D).
+Directions are made and read part by part, so no other array of a model's size is ever needed.
+
+Nothing here has to be exact, but no result depends on the number of threads.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import TypeAlias
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.numerics.numba_support import Float32s, Float64s, kernel
+from flobc.numerics.sketches import Sketcher, remove_span
+from flobc.numerics.spare_arrays import allocate
+from flobc.numerics.thread_pool import for_each, split_into_tiles
+
+Int8s: TypeAlias = npt.NDArray[np.int8]
+
+_BLOCK = 256
+_LARGEST_MANTISSA = 127
+_SMALLEST_PEAK = 2.0**-100
+"""A block of smaller numbers counts as 0, because the inverse of its unit would not be a float32."""
+
+
+@dataclass(frozen=True)
+class Direction:
+    """A vector of length 1, or of zeros.
+
+    Attributes:
+        mantissas: Each coordinate in the unit of its block, int8[T] for T trained parameters.
+        units: The unit of each block.
+
+    Examples:
+        >>> direction = find_direction(np.zeros(2, np.float32), np.array([0, -5], np.float32))
+        >>> add_up([direction], 0, 2).tolist()
+        [0.0, -1.0]
+    """
+
+    mantissas: Int8s
+    units: Float64s
+
+    def __len__(self) -> int:
+        return len(self.mantissas)
+
+    @property
+    def is_zero(self) -> bool:
+        """Whether the vector consists of zeros."""
+        return not self.units.any()
+
+    def __add__(self, other: Direction) -> Direction:
+        """Return the direction of the sum."""
+        return _pack(len(self), lambda start, stop: add_up([self, other], start, stop))
+
+
+def build_zero_direction(size: int) -> Direction:
+    """Return a direction of zeros."""
+    return Direction(np.zeros(size, np.int8), np.zeros(math.ceil(size / _BLOCK)))
+
+
+def find_direction(origin: Float32s, end: Float32s, *, adds_signs: bool = False) -> Direction:
+    """Return the direction of the change from one vector to another, or zeros if that is not finite.
+
+    Args:
+        origin: Where the change begins, float32[T].
+        end: Where it ends, float32[T].
+        adds_signs: Whether to add the signs of the change, scaled to the same length as the change.
+    """
+
+    def read_change(start: int, stop: int) -> Float32s:
+        with np.errstate(all="ignore"):
+            return np.subtract(end[start:stop], origin[start:stop], dtype=np.float32)
+
+    if not adds_signs:
+        return _pack(len(origin), read_change)
+
+    magnitude = _compute_root_mean_square(len(origin), read_change)
+    return _pack(len(origin), lambda start, stop: _add_signs(read_change(start, stop), magnitude))
+
+
+def add_up(directions: Sequence[Direction], start: int, stop: int) -> Float32s:
+    """Return the coordinates ``[start, stop)`` of the sum of some directions. Those beyond their size are 0."""
+    total = np.zeros(stop - start, np.float32)
+    for direction in directions:
+        _add_part(direction.mantissas[start:stop], direction.units, start, total)
+    return total
+
+
+def sketch_sum(directions: Sequence[Direction], sketcher: Sketcher) -> tuple[Float32s, float]:
+    """Return the sketch and the length of the sum of some directions."""
+    sketch = sketcher.build_empty()
+    squares = 0.0
+    for start, stop in split_into_tiles(len(directions[0])):
+        part = add_up(directions, start, stop)
+        sketcher.add(sketch, part, start)
+        squares += float(part @ part)
+    return sketch, math.sqrt(squares)
+
+
+class Reference:
+    """The sum of some directions, and the part of it that no public direction explains.
+
+    Args:
+        directions: The terms of the sum.
+        sketcher: Makes the validator's sketches.
+        public_sketches: The sketches of the public directions, or None if they are not known.
+
+    Attributes:
+        length: The length of the sum.
+    """
+
+    def __init__(
+        self, directions: Sequence[Direction], sketcher: Sketcher, public_sketches: Sequence[Float32s] | None
+    ) -> None:
+        self._directions = directions
+        self._sketcher = sketcher
+        sketch, self.length = sketch_sum(directions, sketcher)
+
+        with np.errstate(all="ignore"):  # the sketch of a diverged model may be infinite, and novelties are then 0
+            self._new_sketch = None if public_sketches is None else remove_span(sketch, public_sketches)
+
+    def read(self, start: int, stop: int) -> list[Float32s]:
+        """Return the coordinates ``[start, stop)`` of the sum, and of its new part if that is known. Thread-safe."""
+        total = add_up(self._directions, start, stop)
+        if self._new_sketch is None:
+            return [total]
+        return [total, self._sketcher.expand(self._new_sketch, start, stop)]
+
+
+def _compute_root_mean_square(size: int, read: Callable[[int, int], Float32s]) -> np.float32:
+    """Return the root mean square of those numbers of a vector that are not 0."""
+
+    def measure(tile: tuple[int, int]) -> tuple[float, int]:
+        values = read(*tile)
+        with np.errstate(all="ignore"):
+            return float(values @ values), int(np.count_nonzero(values != 0))
+
+    squares, counts = zip(*for_each(split_into_tiles(size), measure), strict=True)
+    return np.float32(math.sqrt(sum(squares) / max(1, sum(counts))))
+
+
+def _pack(size: int, read: Callable[[int, int], Float32s]) -> Direction:
+    """Return the direction of a vector, of which ``read`` returns the coordinates from a start to a stop."""
+    mantissas = allocate(size, np.int8)
+    units = np.empty(math.ceil(size / _BLOCK))
+
+    def pack_tile(tile: tuple[int, int]) -> float:
+        start, stop = tile
+        return _round_blocks(read(start, stop), mantissas[start:stop], units[start // _BLOCK :])
+
+    length = math.sqrt(sum(for_each(split_into_tiles(size, _BLOCK), pack_tile)))
+    return Direction(mantissas, units / length) if 0 < length < math.inf else build_zero_direction(size)
+
+
+@kernel
+def _round_blocks(values: Float32s, mantissas: Int8s, units: Float64s) -> float:
+    """Round ``values`` to ``mantissas`` and ``units``. Return their sum of squares, which is infinite if one is."""
+    bits = values.view(np.int32)
+    squares = 0.0
+    for first in range(0, len(values), _BLOCK):
+        block = np.uint64(first)  # numba checks whether a signed index is negative, and then does not vectorise
+        count = np.uint64(min(_BLOCK, len(values) - first))
+
+        # Without their signs, the bits of floats are in the same order as the floats. NaN is above all numbers.
+        peak_bits = np.int32(0)
+        for i in range(count):
+            peak_bits = max(peak_bits, np.int32(bits[block + i] & np.int32(0x7FFFFFFF)))
+        peak = np.float64(np.int32(peak_bits).view(np.float32))
+        if not peak < np.inf:
+            return np.inf
+
+        scale = np.float32(_LARGEST_MANTISSA / peak if peak >= _SMALLEST_PEAK else 0)
+        block_squares = np.int32(0)
+        for i in range(count):
+            mantissa = np.int32(np.rint(values[block + i] * scale))
+            mantissas[block + i] = mantissa
+            block_squares = np.int32(block_squares + np.int32(mantissa * mantissa))
+
+        unit = peak / _LARGEST_MANTISSA
+        units[first // _BLOCK] = unit
+        squares += block_squares * unit * unit
+    return squares
+
+
+@kernel
+def _add_part(mantissas: Int8s, units: Float64s, start: int, total: Float32s) -> None:
+    """Add a direction's coordinates from ``start`` on, which have these ``mantissas``, to ``total``."""
+    done = 0
+    while done < len(mantissas):
+        block, offset = divmod(start + done, _BLOCK)
+        count = min(_BLOCK - offset, len(mantissas) - done)
+        unit = np.float32(units[block])
+        for i in range(np.uint64(done), np.uint64(done + count)):
+            total[i] += unit * np.float32(mantissas[i])
+        done += count
+
+
+@kernel
+def _add_signs(values: Float32s, magnitude: np.float32) -> Float32s:
+    """Move each number that is not 0 away from 0 by ``magnitude``, in place."""
+    for i in range(len(values)):
+        values[i] += math.copysign(magnitude, values[i]) if values[i] else np.float32(0)
+    return values
