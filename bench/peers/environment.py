@@ -1,4 +1,4 @@
-"""Create the virtual environment for Flower in ``.bench/venv``, separate from the project's own."""
+"""Create the virtual environments of the peers in ``.bench``, separate from the project's own."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ INSTALL_TIMEOUT_S = 900
 
 
 class PeerError(Exception):
-    """Raised if Flower cannot be measured on this machine. The message is shown to users."""
+    """Raised if a peer cannot be measured on this machine. The message is shown to users."""
 
 
 def ensure_environment(environment: Path = ENVIRONMENT, requirements: Path = REQUIREMENTS) -> Path:
-    """Return the Python interpreter of Flower's environment. Create the environment if needed.
+    """Return the Python interpreter of a peer's environment, by default Flower's. Create the environment if needed.
 
     The file ``complete`` is written last. It contains the Python version and a digest of the requirements. If it is
     missing or differs, the environment is created again.

@@ -90,6 +90,22 @@ def read_process(folder: Path) -> Process:
     )
 
 
+def read_peak_bytes(pid: int) -> int:
+    """Return the most memory that a process has had resident since its start."""
+    return 1024 * _read_field(f"/proc/{pid}/status", "VmHWM")
+
+
+def read_written_bytes(pid: int) -> int:
+    """Return how many bytes a process has written to files on disks, also if it deleted them before they got there."""
+    return _read_field(f"/proc/{pid}/io", "write_bytes")
+
+
+def _read_field(path: str, name: str) -> int:
+    """Return the number in the line ``NAME: NUMBER`` of a file, or 0 if there is none, as for an ended process."""
+    lines = Path(path).read_text(encoding="utf-8", errors="replace").splitlines()
+    return sum(int(line.split()[1]) for line in lines if line.startswith(f"{name}:"))
+
+
 def measure_usage(mark: str) -> Usage:
     return add_up(list_marked(mark))
 

@@ -1,0 +1,134 @@
+"""Measure how long trainers wait between two trainings, and what a round costs, with real Kafka and Redis.
+
+This checkout, the one that --baseline names, torchft's DiLoCo and an all-reduce of gloo take turns. The table has the
+median of the passes. The peers run in ``.bench/torchft``, which is created if it is missing. It needs Linux, torch,
+Java and Redis, 16 GiB of memory, and a machine that does nothing else.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import statistics
+import subprocess
+import tempfile
+from collections import defaultdict
+from collections.abc import Sequence
+from pathlib import Path
+
+from bench.pause.rows import MEASUREMENTS, PEER_OPTIONS, ROWS, Results, Row
+from bench.pause.system import Setup
+from bench.peers.environment import ROOT, PeerError, ensure_environment, print_progress
+from bench.support.machine import format_machine, get_machine
+from bench.support.processes import marking
+from flobc.ops.local.kafka import start_kafka
+
+OURS = "FLoBC"
+BASELINE = "baseline"
+PEER_ENVIRONMENT = ROOT / ".bench" / "torchft"
+PEER_REQUIREMENTS = ROOT / "bench" / "peers" / "torchft-requirements.txt"
+PEER_TIMEOUT_S = 600
+
+Pass = dict[str, Results]
+"""The results of one pass, by the name of the checkout or peer."""
+
+
+def run_pass(names: Sequence[str], setups: dict[str, Setup], peer_python: Path | None) -> Pass:
+    """Run each measurement for each checkout and then for the peers, so that all sides meet the same machine."""
+    results: dict[str, dict] = defaultdict(dict)
+    for name in names:
+        numbers = {side: MEASUREMENTS[name](setup) for side, setup in setups.items()}
+        if peer_python is not None and name in PEER_OPTIONS:
+            numbers |= measure_peers(peer_python, PEER_OPTIONS[name])
+
+        for side, values in numbers.items():
+            results[side][name] = values
+            print_progress(f"{name}, {side}: " + ", ".join(f"{key} {value:.4g}" for key, value in values.items()))
+    return dict(results)
+
+
+def measure_peers(python: Path, options: str) -> dict[str, dict[str, float]]:
+    """Return the numbers of each peer."""
+    command = [str(python), "-m", "bench.peers.diloco", *options.split()]
+    with marking({"PYTHONPATH": str(ROOT), "OMP_NUM_THREADS": "1"}) as environment:
+        done = subprocess.run(
+            command, env=environment, capture_output=True, text=True, timeout=PEER_TIMEOUT_S, check=False
+        )
+    if done.returncode:
+        raise SystemExit(f"The peers failed; --no-peers leaves them out.\n{done.stderr[-2000:]}")
+    return json.loads(done.stdout.splitlines()[-1])
+
+
+def format_table(rows: Sequence[Row], passes: Sequence[Pass]) -> str:
+    """Return a Markdown table with the median of each side, and the ratio of this checkout to the baseline."""
+    sides = list(passes[0])
+    has_baseline = BASELINE in sides
+    header = ["", *sides, *(["ratio to the baseline"] if has_baseline else [])]
+
+    lines = [header, ["---"] * len(header)]
+    for row in rows:
+        values = {side: [row.compute(each[side]) for each in passes] for side in sides}
+        cells = ["" if None in values[side] else f"{statistics.median(values[side]):.4g}" for side in sides]
+        if has_baseline:
+            cells.append(format_ratio(values[OURS], values[BASELINE]))
+        lines.append([row.label, *cells])
+    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+
+
+def format_ratio(ours: Sequence[float], baseline: Sequence[float]) -> str:
+    """Return the ratio of the medians, with the smallest and the largest ratio of a pass."""
+    ratios = [mine / other for mine, other in zip(ours, baseline, strict=True)]
+    return f"{statistics.median(ours) / statistics.median(baseline):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+
+
+def parse_options() -> argparse.Namespace:
+    choices = list(dict.fromkeys(row.measurement for row in ROWS))
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--baseline", type=Path, metavar="DIR", help="another checkout, which runs its own code")
+    parser.add_argument("--only", nargs="+", choices=choices, default=choices, help="the rows of these measurements")
+    parser.add_argument("--passes", type=int, default=3, help="how often the sides take turns; default: 3")
+    parser.add_argument("--rounds", type=int, help="measured rounds of each system; default: those in rows.py")
+    parser.add_argument("--no-peers", action="store_true", help="leave out torchft and gloo")
+    parser.add_argument("--out", type=Path, metavar="FILE.json", help="gets all numbers after each pass")
+
+    options = parser.parse_args()
+    if options.baseline and not (options.baseline / "flobc" / "__init__.py").is_file():
+        parser.error(f"{options.baseline} is no checkout of FLoBC; create one with git worktree add DIR COMMIT")
+    if options.passes < 1 or (options.rounds is not None and options.rounds < 1):
+        parser.error("--passes and --rounds must be at least 1")
+    return options
+
+
+def main() -> None:
+    options = parse_options()
+    rows = [row for row in ROWS if row.measurement in options.only]
+    names = list(dict.fromkeys(name for row in rows for name in row.list_measurements()))
+    checkouts = {OURS: ROOT, **({BASELINE: options.baseline.resolve()} if options.baseline else {})}
+    machine = get_machine()
+
+    needs_peers = not options.no_peers and any(name in PEER_OPTIONS for name in names)
+    try:
+        peer_python = ensure_environment(PEER_ENVIRONMENT, PEER_REQUIREMENTS) if needs_peers else None
+    except PeerError as error:
+        raise SystemExit(f"{error} --no-peers leaves them out.") from error
+
+    PEER_ENVIRONMENT.parent.mkdir(exist_ok=True)
+    passes = []
+    with tempfile.TemporaryDirectory(prefix="pause-", dir=PEER_ENVIRONMENT.parent) as folder:
+        kafka = start_kafka(Path(folder) / "kafka")
+        try:
+            setups = {side: Setup(path, kafka, Path(folder), options.rounds) for side, path in checkouts.items()}
+            for number in range(1, options.passes + 1):
+                print_progress(f"pass {number} of {options.passes}")
+                passes.append(run_pass(names, setups, peer_python))
+                if options.out:
+                    options.out.write_text(json.dumps({"machine": machine, "passes": passes}, indent=2) + "\n")
+        finally:
+            kafka.stop(0)
+
+    print(format_table(rows, passes))
+    print(f"\nMedians of {options.passes} passes. {format_machine(machine)}.")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,72 @@
+"""The measurements of the benchmark, and the rows of its table."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from functools import partial
+
+from bench.pause.system import Setup, System, measure_rounds, measure_training
+
+Results = Mapping[str, Mapping[str, float]]
+"""The numbers of one pass for one checkout or peer, by the name of the measurement and then by key."""
+
+NO_SHA = {"OPENSSL_ia32cap": ":~0x20000000"}
+"""Hides the SHA instructions of x86 from OpenSSL, which computes SHA-256 for Python."""
+
+LARGE = System("waiting.py:large", 2, 1, "--codec sign", rounds=3, environment={"TRAINING_S": "1"})
+MEDIUM = System("waiting.py:medium", 4, 4, "--codec sign", rounds=4, environment={"TRAINING_S": "0.25"})
+RESNET = System("resnet.py:task", 1, 1, "--codec sparse:density=0.125", rounds=1, warm_up_rounds=1)
+SHORT_RESNET = replace(RESNET, options=f"{RESNET.options} --steps 20")
+PACED = System("paced.py:task", 2, 1, "--sync bsp", rounds=3)
+
+MEASUREMENTS: dict[str, Callable[[Setup], Mapping[str, float]]] = {
+    "large": partial(measure_rounds, LARGE),
+    "medium": partial(measure_rounds, MEDIUM),
+    "medium-no-sha": partial(measure_rounds, replace(MEDIUM, environment={**MEDIUM.environment, **NO_SHA})),
+    "resnet": partial(measure_training, RESNET),
+    "one-core": partial(measure_training, SHORT_RESNET),
+    "two-cores": partial(measure_training, replace(SHORT_RESNET, environment={"OMP_NUM_THREADS": "2"})),
+    "bsp": partial(measure_rounds, PACED),
+    "ssp": partial(measure_rounds, replace(PACED, options="--sync ssp")),
+}
+
+PEER_OPTIONS = {
+    "large": "--parameters 124000000 --workers 2",
+    "medium": "--parameters 11000000 --workers 4",
+}
+"""The options of ``peers/diloco.py`` that match a measurement."""
+
+
+@dataclass(frozen=True)
+class Row:
+    """One number of a measurement, or its ratio to the same number of the measurement ``divisor``."""
+
+    label: str
+    measurement: str
+    key: str
+    divisor: str | None = None
+
+    def list_measurements(self) -> list[str]:
+        return [self.measurement] if self.divisor is None else [self.measurement, self.divisor]
+
+    def compute(self, results: Results) -> float | None:
+        """Return the row's value in one pass, or None if it was not measured."""
+        values = [results.get(name, {}).get(self.key) for name in self.list_measurements()]
+        if None in values:
+            return None
+        return values[0] if self.divisor is None else values[0] / values[1]
+
+
+ROWS = (
+    Row("124 M, 2:1: pause, s", "large", "pause_s"),
+    Row("124 M, 2:1: CPU time of the system, s", "large", "cpu_s"),
+    Row("124 M, 2:1: a validator's peak memory, MiB", "large", "validator_peak_mib"),
+    Row("124 M, 2:1: a validator's writes, MB", "large", "validator_written_mb"),
+    Row("11 M, 4:4: pause, s", "medium", "pause_s"),
+    Row("11 M, 4:4: CPU time of the system, s", "medium", "cpu_s"),
+    Row("the same without SHA instructions, s", "medium-no-sha", "cpu_s"),
+    Row("ResNet-18, 1:1: time spent training, %", "resnet", "training_percent"),
+    Row("ResNet-18, 1:1: speed with two cores / with one", "one-core", "training_s", divisor="two-cores"),
+    Row("equal trainers: a block under ssp / under bsp", "ssp", "block_s", divisor="bsp"),
+)

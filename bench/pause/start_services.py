@@ -1,0 +1,29 @@
+"""Create a chain and start its services, as ``flobc up`` does, but on servers that already run.
+
+``system.py`` runs this as a script. It imports the ``flobc`` of the checkout that is measured, so it may use only what
+the baseline has too.
+"""
+
+import json
+import sys
+from pathlib import Path
+
+from flobc.chain.local_system_directory import SystemPlan, save_plan
+from flobc.chain.run_directory import load_genesis, load_settings
+from flobc.cli.main import main as flobc
+from flobc.ops.local.system import start_nodes
+
+
+def main(folder: str, addresses: str, *options: str) -> None:
+    root = Path(folder)
+    if flobc(["ops", "genesis", "--dir", folder, *options, "--quiet"]) != 0:
+        raise SystemExit(1)
+    settings = load_settings(root, load_genesis(root).params)
+
+    plan = SystemPlan(**json.loads(addresses), trainers=settings.trainers)
+    save_plan(root, plan)
+    start_nodes(root, settings, plan, plan.list_nodes())
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
