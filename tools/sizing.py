@@ -1,189 +1,34 @@
-"""Formulas for the disk, memory and network that each role needs. They are shown in docs/operate/sizing.md.
-
-Tests compare the formulas with the bytes of real chains and servers. All formulas assume rounds that last one round
-timeout, in which every trainer publishes one update.
-"""
+"""Builds docs/operate/sizing.md from the formulas of ``flobc/ops/sizing.py``, and from those for the network."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 
-from flobc.adapters.kafka.topic_settings import SEGMENT_BYTES
-from flobc.chain.model_history import choose_interval
-from flobc.node.retention import LINGERING_ROUNDS, compute_updates_window_s
-from flobc.numerics.codecs.registry import Codec, get_codec
-from flobc.numerics.optimizer_state import MOMENTS
+from flobc.ops.sizing import (
+    ENTRY_BYTES,
+    GIB,
+    MIB,
+    Deployment,
+    compute_block_bytes,
+    compute_kafka_disk,
+    compute_ledger_memory,
+    compute_log_bytes,
+    compute_redis_disk,
+    compute_redis_memory,
+    compute_state_bytes,
+    compute_trainer_disk,
+    compute_trainer_memory,
+    compute_validator_disk,
+    compute_validator_memory,
+)
 from flobc.ports.stores import MAX_MODEL_BYTES
-from flobc.preparation.codec_choice import COMPRESS_FROM, choose_codec
-from flobc.protocol.params import ChainParams
+from flobc.preparation.codec_choice import COMPRESS_FROM
 from flobc.protocol.quorum import get_quorum
-from flobc.protocol.roles.optimizer_access import is_optimizer_state_private
-from flobc.protocol.sync_schemes import SyncParams
-from flobc_ledger.pruning import STEPS
-from flobc_validator.service import FEWEST_STEPS
-
-PARAMS = ChainParams()
-KIB = 1 << 10
-MIB = 1 << 20
-GIB = 1 << 30
-CHECK_HOURS = 1 / 12
-"""How often Kafka looks for old segments: every five minutes."""
-RECORD_BYTES = 130
-"""What Kafka adds to a record: the head of its batch, its key, and its traces."""
-ENTRY_BYTES = 1550
-"""What Redis adds to a block and its state: keys, digests, its own structures, and rounded allocations."""
-
-
-@dataclass(frozen=True)
-class Deployment:
-    """A chain with the default parameters. ``parameters`` is the size of its model."""
-
-    parameters: int
-    trainers: int
-    validators: int
-    rounds_per_hour: int
-    kept_blocks: int = 20_000
-    ledgers: int = 1
-    sync: SyncParams = PARAMS.sync
-    lists: int | None = None
-
-    @property
-    def late_rounds(self) -> int:
-        """By how many rounds an update may be late: 0 with the default scheme ``bsp``, else ``--max-staleness``."""
-        return 0 if self.sync.scheme == "bsp" else self.sync.max_staleness
-
-    @property
-    def max_blocks(self) -> float:
-        """The greatest number of stored blocks: old ones are deleted in steps of an eighth."""
-        return self.kept_blocks * (1 + 1 / STEPS)
-
-    @property
-    def model_bytes(self) -> int:
-        """The size of a model: 4 bytes per parameter."""
-        return 4 * self.parameters
-
-    @property
-    def params(self) -> ChainParams:
-        """The default params for the model, unless it is a convolutional network that is trained with SGD."""
-        return choose_codec(PARAMS, self.parameters).params
-
-    @property
-    def codec(self) -> Codec:
-        """The default codec for the model."""
-        return get_codec(self.params.codec, PARAMS.density_shift)
-
-    @property
-    def residual_bytes(self) -> int:
-        """The size of a trainer's or the chain's residual: that of a model, if the codec has error feedback."""
-        return self.model_bytes if self.codec.error_feedback else 0
-
-    @property
-    def state_bytes(self) -> int:
-        """The size of the server optimiser's state after one block: its moments and the residual."""
-        return MOMENTS[PARAMS.optimizer.name] * self.model_bytes + self.residual_bytes
-
-    @property
-    def served_state_bytes(self) -> int:
-        """The size of the optimiser's state that a ledger stores with a snapshot: none if it is private (PRIV-19)."""
-        return 0 if is_optimizer_state_private(self.params) else self.state_bytes
-
-    @property
-    def update_bytes(self) -> int:
-        """The size of an update with its header, and about that of a step."""
-        return self.codec.count_bytes(self.parameters) + 400
-
-    @property
-    def steps_per_model(self) -> int:
-        """How many steps are no larger than a model."""
-        return self.model_bytes // self.codec.count_bytes(self.parameters)
-
-    @property
-    def interval(self) -> int:
-        """The number of blocks between two snapshots of a ledger."""
-        return choose_interval(self.steps_per_model)
-
-
-def compute_block_bytes(chain: Deployment) -> int:
-    """A block: 474 bytes, 80 per validator, 168 per seal, 352 per update, and 49 per vote on an update."""
-    votes = chain.trainers * chain.validators
-    return 474 + 80 * chain.validators + 168 * get_quorum(chain.validators) + 352 * chain.trainers + 49 * votes
-
-
-def compute_state_bytes(chain: Deployment) -> int:
-    """The state after a block: 236 bytes, 84 per validator, 190 per trainer, 175 per update that may be late."""
-    return 236 + 84 * chain.validators + 190 * chain.trainers + 175 * chain.late_rounds * chain.trainers
-
-
-def compute_log_bytes(chain: Deployment) -> int:
-    """The log per block: 665 bytes per validator, 211 per update, 14 per vote, and what Kafka adds to each record.
-
-    Updates that arrive together form a list, which adds up to 186 bytes per validator. A round has up to 100 lists.
-    """
-    lists = chain.lists or min(chain.trainers, 100)
-    size_bytes = (665 + 14 * chain.trainers + 186 * lists) * chain.validators + 211 * chain.trainers
-    return size_bytes + RECORD_BYTES * (3 + lists) * chain.validators
 
 
 def compute_proof_bytes(chain: Deployment) -> int:
     """A header with the proof of one trainer: 1,000 bytes, 200 per validator, 168 per seal, and 32 per level."""
     return 1000 + 200 * chain.validators + 168 * get_quorum(chain.validators) + 32 * chain.trainers.bit_length()
-
-
-def compute_kafka_disk(chain: Deployment) -> float:
-    """Kafka's disk: the log of the kept blocks, an eighth more, a segment of 16 MiB, and the newest updates.
-
-    Updates stay for up to twice the time in which a validator may need them, and five minutes more.
-    """
-    log_bytes = compute_log_bytes(chain)
-    window_s = compute_updates_window_s(chain.sync) or 0
-    rounds = 2 * window_s / (chain.sync.round_timeout_ms / 1000) + CHECK_HOURS * chain.rounds_per_hour
-    return chain.max_blocks * log_bytes + SEGMENT_BYTES + rounds * chain.trainers * chain.update_bytes
-
-
-def compute_redis_memory(chain: Deployment) -> float:
-    """Redis's memory: the kept blocks and an eighth more, their states, and the first, best and newest models.
-
-    The newest are up to three snapshots, two of them with the optimiser's state if it is public, and the steps of two
-    intervals between snapshots.
-    """
-    entry_bytes = compute_block_bytes(chain) + compute_state_bytes(chain) + ENTRY_BYTES
-    models_bytes = 5 * chain.model_bytes + 2 * chain.served_state_bytes + 2 * chain.interval * chain.update_bytes
-    return chain.max_blocks * entry_bytes + models_bytes
-
-
-def compute_redis_disk(chain: Deployment) -> float:
-    """Redis's disk: its append-only file grows to twice the memory, and is then rewritten beside the old file."""
-    return 3 * compute_redis_memory(chain)
-
-
-def compute_validator_disk(chain: Deployment) -> float:
-    """A validator's disk: the updates of three rounds, four models, three states of the optimiser, and its steps."""
-    updates = (chain.late_rounds + 1 + LINGERING_ROUNDS) * chain.trainers
-    models = chain.late_rounds + 4  # earlier bases stay only if updates are scored alone
-    steps = max(FEWEST_STEPS, chain.steps_per_model) + 1
-    return (updates + steps) * chain.update_bytes + models * chain.model_bytes + 3 * chain.state_bytes
-
-
-def compute_trainer_disk(chain: Deployment) -> float:
-    """A trainer's disk: its last two updates with their residuals, and a model."""
-    return (chain.late_rounds + 2) * chain.update_bytes + 2 * chain.residual_bytes + chain.model_bytes
-
-
-def compute_trainer_memory(chain: Deployment) -> float:
-    """A trainer's memory: 720 MiB with torch, and 10 times the model."""
-    return 720 * MIB + 10 * chain.model_bytes
-
-
-def compute_validator_memory(chain: Deployment) -> float:
-    """A validator's memory: 880 MiB with torch, 11 times the model, and each update of a round once."""
-    # Scoring takes four of these copies: two directions, the model before the parent, and the last step.
-    return 880 * MIB + 11 * chain.model_bytes + chain.trainers * chain.update_bytes
-
-
-def compute_ledger_memory(chain: Deployment) -> float:
-    """A ledger's memory: 160 MiB, and three times the model."""
-    return 160 * MIB + 3 * chain.model_bytes
 
 
 def compute_trainer_traffic(chain: Deployment) -> float:
@@ -249,8 +94,8 @@ HEAD = """# Sizing
 
 Use this page to plan the disks, memory and bandwidth of each role.
 
-`make docs` generates this page from the formulas in `tools/sizing.py`; do not edit it. Tests compare the stored and
-sent bytes with real chains and servers. The memory of processes is an estimate.
+`make docs` generates this page from the formulas in `flobc/ops/sizing.py` and `tools/sizing.py`; do not edit it.
+Tests compare the stored and sent bytes with real chains and servers. The memory of processes is an estimate.
 
 Give each store **twice** the disk or memory in this table:
 then a store that has reached its bound never triggers the alert [StoreFillsSoon](runbooks/StoreFillsSoon.md). The chart

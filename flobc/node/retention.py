@@ -14,8 +14,10 @@ from flobc.protocol.sync_schemes import UNBOUNDED_STALENESS, SyncParams, get_sch
 
 LINGERING_ROUNDS = 2
 """For how many more rounds a node keeps an update after a block decided about it. A worker may still be scoring it."""
-
-
+FEWEST_STEPS = 4
+"""A validator keeps as many steps as are no larger than a model, but at least this many."""
+PRUNING_STEPS = 8
+"""A ledger deletes an eighth of the kept blocks at a time."""
 LONGEST_ROUND_PERIODS = 2
 """A round that decides updates lasts at most this many periods (SYNC, ``decide``)."""
 

@@ -19,6 +19,7 @@ from flobc.errors import FlobcError
 from flobc.learning.tasks import get_task
 from flobc.ops.doctor import check_kafka, check_redis
 from flobc.ops.local.system import create_system
+from flobc.ops.sizing import ENTRY_BYTES, Deployment, compute_block_bytes, compute_log_bytes, compute_state_bytes
 from flobc.ports.topics import get_topic_names
 from tests.support.disks import SmallDisk
 from tests.support.scraping import parse_samples
@@ -33,7 +34,6 @@ from tests.support.system import (
     WholeSystem,
     running,
 )
-from tools.sizing import ENTRY_BYTES, Deployment, compute_block_bytes, compute_log_bytes, compute_state_bytes
 
 pytestmark = pytest.mark.slow
 

@@ -15,14 +15,13 @@ from contextlib import suppress
 
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.errors import DataError, TransientError, UsageError
+from flobc.node.retention import PRUNING_STEPS
 from flobc.ports.topics import Topic
 from flobc.protocol.blocks import Header
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc.runtime.log_start_position import Ask, StartPosition, find_start, place_in_log
 
-STEPS = 8
-"""A ledger deletes an eighth of the kept blocks at a time."""
 SPACING = 128
 """Blocks between two checkpoints of a ledger that keeps all blocks. After a restart, it reads at most twice as many."""
 MIN_AGE_S = 60.0
@@ -56,7 +55,7 @@ class Pruner:
         self._ask = ask
         self._keep_blocks = keep_blocks
         self._keeps_all_blocks = keep_blocks == 0
-        self._spacing = SPACING if self._keeps_all_blocks else max(1, keep_blocks // STEPS)
+        self._spacing = SPACING if self._keeps_all_blocks else max(1, keep_blocks // PRUNING_STEPS)
 
         self._lock = threading.Lock()
         self._begun_s = time.monotonic()

@@ -36,7 +36,7 @@ from flobc.node.chain_followers import Environment, LiveFollower
 from flobc.node.log_monitor import LogMonitor
 from flobc.node.payload_transfer import Receiver, is_genuine
 from flobc.node.peer_fetching import get_if_intact
-from flobc.node.retention import Prunable, Retention
+from flobc.node.retention import FEWEST_STEPS, Prunable, Retention
 from flobc.node.seeds import Durations
 from flobc.node.topic_threads import Outbox, TopicReader, compute_log_pause_s, compute_updates_pause_s
 from flobc.node.validator import ValidatorNode
@@ -85,8 +85,6 @@ OnCertified = Callable[[Block, Header, ChainParams], None]
 
 STOP_S = 2.0
 SERVER_STOP_S = 1.0
-FEWEST_STEPS = 4
-"""A validator keeps as many steps as are no larger than a model, but at least this many."""
 
 logger = logging.getLogger(__name__)
 

@@ -11,8 +11,9 @@ from flobc.chain.archive import archive_chain, list_parts
 from flobc.chain.readers.remote_ledgers import LedgerReader, RemoteReader
 from flobc.chain.verify_segments import Segment, verify_segments
 from flobc.errors import TransientError
+from flobc.node.retention import PRUNING_STEPS
 from flobc.protocol.roles.log_checkpoint import Checkpoint
-from flobc_ledger.pruning import STEPS, get_readers_checkpoint
+from flobc_ledger.pruning import get_readers_checkpoint
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.memory_topics import MemoryTopic
 from tests.support.services import ServiceSimulation
@@ -51,7 +52,7 @@ class SimulationReader(RemoteReader):
 
 def prune_and_stop(simulation: ServiceSimulation) -> None:
     """Advance until the ledger first deletes blocks. Then stop all services, so that nothing is added or deleted."""
-    simulation.advance_to(KEPT + KEPT // STEPS + 1)
+    simulation.advance_to(KEPT + KEPT // PRUNING_STEPS + 1)
     wait_until(lambda: simulation.blocks.first > 1, "the deletion of old blocks")
     simulation.stop()
 

@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import pytest
 
+from flobc.ops.sizing import RECORD_BYTES, Deployment
 from flobc.protocol.consensus.state_proofs import StateTree
 from flobc.protocol.encoding import encode
 from flobc.protocol.messages import Fault, Vote
 from tests.support.dialogue import Chain, build_batch, build_joint_params
 from tools import sizing
-from tools.sizing import Deployment
 
 ROUNDS = 7
 
@@ -37,7 +37,7 @@ def test_blocks_states_and_log_have_the_predicted_size(trainers: int, validators
     proof = encode(block.certified_header) + encode(StateTree(chain.state.core).prove([headers[0].trainer]))
     assert sizing.compute_proof_bytes(deployment) == pytest.approx(len(proof), rel=0.3)
     records = chain.log[length:]
-    actual = sum(map(len, records)) + sizing.RECORD_BYTES * len(records)
+    actual = sum(map(len, records)) + RECORD_BYTES * len(records)
     assert sizing.compute_log_bytes(deployment) == pytest.approx(actual, rel=0.3)
 
 
