@@ -10,6 +10,9 @@ from flobc.ops.sizing import (
     MIB,
     Deployment,
     compute_block_bytes,
+    compute_full_redis_memory,
+    compute_genesis_memory,
+    compute_genesis_tmp,
     compute_kafka_disk,
     compute_ledger_memory,
     compute_log_bytes,
@@ -119,6 +122,18 @@ The latter depends on the model's
 activations and the batch size. With another scheme than `bsp`, validators also keep late updates. An explorer needs
 160 MiB of memory, and a few hundred bytes of disk per update. Slow or hostile gRPC clients can make a ledger or
 validator hold 1.5 GiB more, so set its memory limit that much higher.
+
+## What the chart checks
+
+Before it stores anything, the genesis Job compares the model with the release's memory limits and volumes. If the
+[formulas](#formulas) exceed one of them, the installation fails, and `kubectl logs job/NAME-genesis` shows `--set`
+options with the advised sizes.
+
+The check uses the chain's own codec, optimiser and scheme. It assumes that a round lasts its timeout; quicker rounds
+leave more updates in Kafka. With `kafka.keepUpdates`, it counts those of all `rounds`. It does not check external
+servers or upgrades. Of the task, it counts only 200 MiB for torch, and no data, frozen weights or activations. So a
+model that passes may still need more memory, even in the Job. `flobc ops build-image`
+[measures them](task-image.md#memory).
 
 ## What to scale
 
@@ -248,7 +263,8 @@ def build_page() -> str:
     )
 
     parts = (compute_block_bytes, compute_state_bytes, compute_log_bytes, compute_proof_bytes)
-    formulas = [*parts, *(formula for formulas in ROLES.values() for formula in formulas)]
+    least = (compute_full_redis_memory, compute_genesis_tmp, compute_genesis_memory)
+    formulas = [*parts, *(formula for formulas in ROLES.values() for formula in formulas), *least]
     description = [f"- {' '.join((formula.__doc__ or '').split())}" for formula in formulas]
 
     end = build_large_models() + PROOF

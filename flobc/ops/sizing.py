@@ -17,7 +17,7 @@ from flobc.preparation.codec_choice import choose_codec
 from flobc.protocol.params import ChainParams
 from flobc.protocol.quorum import get_quorum
 from flobc.protocol.roles.optimizer_access import is_optimizer_state_private
-from flobc.protocol.sync_schemes import SyncParams
+from flobc.protocol.sync_schemes import UNBOUNDED_STALENESS, SyncParams
 
 PARAMS = ChainParams()
 MIB = 1 << 20
@@ -28,25 +28,57 @@ RECORD_BYTES = 130
 """What Kafka adds to a record: the head of its batch, its key, and its traces."""
 ENTRY_BYTES = 1550
 """What Redis adds to a block and its state: keys, digests, its own structures, and rounded allocations."""
+HEADROOM = 1.5
+"""The ratio of a memory limit to the estimate. Allocators fragment memory, and batches differ in size."""
+REDIS_DISK_FACTOR = 3
+TRAINER_MODELS = 10
+VALIDATOR_MODELS = 11
+LEDGER_MODELS = 3
+"""The copies of the model in each role's peak memory. The formulas below say what they are."""
 
 
 @dataclass(frozen=True)
 class Deployment:
-    """A chain with the default parameters. ``parameters`` is the size of its model."""
+    """A chain and the services that run it.
+
+    Attributes:
+        parameters: The size of its model, without frozen weights.
+        trainers: The number of its trainers.
+        validators: The number of its validators.
+        rounds_per_hour: Its pace.
+        kept_blocks: How many of the newest blocks ledgers keep.
+        ledgers: The number of its ledgers.
+        sync: Its synchronisation scheme.
+        lists: In how many lists a round's updates enter the log, or None for the most.
+        chosen_params: Its params with a real codec, or None for the defaults.
+        process_bytes: The memory of a service's process for Python, numpy, kernels and connections.
+        task_bytes: Its further memory for the task's libraries and data. The default suits torch.
+        trainers_per_process: How many trainers share a model and a disk.
+        kept_update_rounds: For how many rounds Kafka keeps updates that no block can use any more.
+    """
 
     parameters: int
     trainers: int
     validators: int
-    rounds_per_hour: int
+    rounds_per_hour: float
     kept_blocks: int = 20_000
     ledgers: int = 1
     sync: SyncParams = PARAMS.sync
     lists: int | None = None
+    chosen_params: ChainParams | None = None
+    process_bytes: int = 160 * MIB
+    task_bytes: int = 560 * MIB
+    trainers_per_process: int = 1
+    kept_update_rounds: int = 0
 
     @property
     def late_rounds(self) -> int:
-        """By how many rounds an update may be late: 0 with the default scheme ``bsp``, else ``--max-staleness``."""
-        return 0 if self.sync.scheme == "bsp" else self.sync.max_staleness
+        """By how many rounds an update may be late: 0 with the default scheme ``bsp``, else ``--max-staleness``.
+
+        Without a limit on staleness, no formula bounds the stores, so they count only updates that come in time.
+        """
+        is_bounded = self.sync.max_staleness < UNBOUNDED_STALENESS
+        return self.sync.max_staleness if self.sync.scheme != "bsp" and is_bounded else 0
 
     @property
     def max_blocks(self) -> float:
@@ -60,13 +92,13 @@ class Deployment:
 
     @property
     def params(self) -> ChainParams:
-        """The default params for the model, unless it is a convolutional network that is trained with SGD."""
-        return choose_codec(PARAMS, self.parameters).params
+        """The chosen params, or else the defaults for a model that is no convolutional network with SGD."""
+        return self.chosen_params or choose_codec(PARAMS, self.parameters).params
 
     @property
     def codec(self) -> Codec:
-        """The default codec for the model."""
-        return get_codec(self.params.codec, PARAMS.density_shift)
+        """The codec of updates and steps."""
+        return get_codec(self.params.codec, self.params.density_shift)
 
     @property
     def residual_bytes(self) -> int:
@@ -76,7 +108,7 @@ class Deployment:
     @property
     def state_bytes(self) -> int:
         """The size of the server optimiser's state after one block: its moments and the residual."""
-        return MOMENTS[PARAMS.optimizer.name] * self.model_bytes + self.residual_bytes
+        return MOMENTS.get(self.params.optimizer.name, 0) * self.model_bytes + self.residual_bytes
 
     @property
     def served_state_bytes(self) -> int:
@@ -106,8 +138,8 @@ def compute_block_bytes(chain: Deployment) -> int:
 
 
 def compute_state_bytes(chain: Deployment) -> int:
-    """The state after a block: 236 bytes, 84 per validator, 190 per trainer, 175 per update that may be late."""
-    return 236 + 84 * chain.validators + 190 * chain.trainers + 175 * chain.late_rounds * chain.trainers
+    """The state after a block: 236 bytes, 84 per validator, 190 per trainer, 143 per update that may be late."""
+    return 236 + 84 * chain.validators + 190 * chain.trainers + 143 * chain.late_rounds * chain.trainers
 
 
 def compute_log_bytes(chain: Deployment) -> int:
@@ -128,6 +160,7 @@ def compute_kafka_disk(chain: Deployment) -> float:
     log_bytes = compute_log_bytes(chain)
     window_s = compute_updates_window_s(chain.sync) or 0
     rounds = 2 * window_s / (chain.sync.round_timeout_ms / 1000) + CHECK_HOURS * chain.rounds_per_hour
+    rounds = max(rounds, chain.kept_update_rounds)
     return chain.max_blocks * log_bytes + SEGMENT_BYTES + rounds * chain.trainers * chain.update_bytes
 
 
@@ -144,7 +177,12 @@ def compute_redis_memory(chain: Deployment) -> float:
 
 def compute_redis_disk(chain: Deployment) -> float:
     """Redis's disk: its append-only file grows to twice the memory, and is then rewritten beside the old file."""
-    return 3 * compute_redis_memory(chain)
+    return REDIS_DISK_FACTOR * compute_redis_memory(chain)
+
+
+def compute_full_redis_memory(chain: Deployment) -> float:
+    """The least memory with which Redis continues: the first and the newest model, the next one, and two steps."""
+    return 3 * chain.model_bytes + 2 * chain.update_bytes
 
 
 def compute_validator_disk(chain: Deployment) -> float:
@@ -157,20 +195,36 @@ def compute_validator_disk(chain: Deployment) -> float:
 
 def compute_trainer_disk(chain: Deployment) -> float:
     """A trainer's disk: its last two updates with their residuals, and a model."""
-    return (chain.late_rounds + 2) * chain.update_bytes + 2 * chain.residual_bytes + chain.model_bytes
+    own_bytes = (chain.late_rounds + 2) * chain.update_bytes + 2 * chain.residual_bytes
+    return chain.trainers_per_process * own_bytes + chain.model_bytes
 
 
 def compute_trainer_memory(chain: Deployment) -> float:
     """A trainer's memory: 720 MiB with torch, and 10 times the model."""
-    return 720 * MIB + 10 * chain.model_bytes
+    return chain.process_bytes + chain.task_bytes + TRAINER_MODELS * chain.model_bytes
 
 
 def compute_validator_memory(chain: Deployment) -> float:
     """A validator's memory: 880 MiB with torch, 11 times the model, and each update of a round once."""
     # Scoring takes four of these copies: two directions, the model before the parent, and the last step.
-    return 880 * MIB + 11 * chain.model_bytes + chain.trainers * chain.update_bytes
+    return (
+        2 * chain.process_bytes
+        + chain.task_bytes
+        + VALIDATOR_MODELS * chain.model_bytes
+        + chain.trainers * chain.update_bytes
+    )
 
 
 def compute_ledger_memory(chain: Deployment) -> float:
     """A ledger's memory: 160 MiB, and three times the model."""
-    return 160 * MIB + 3 * chain.model_bytes
+    return chain.process_bytes + LEDGER_MODELS * chain.model_bytes
+
+
+def compute_genesis_tmp(chain: Deployment) -> float:
+    """The genesis Job's /tmp: the first model, and 2 MiB for the genesis, the common examples and the keys."""
+    return chain.model_bytes + 2 * MIB
+
+
+def compute_genesis_memory(chain: Deployment) -> float:
+    """The genesis Job's memory: 880 MiB with torch, the task's module, the first model as a vector, and its /tmp."""
+    return 2 * chain.process_bytes + chain.task_bytes + 2 * chain.model_bytes + compute_genesis_tmp(chain)

@@ -6,7 +6,7 @@ import dataclasses
 import hashlib
 import logging
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -59,6 +59,8 @@ from flobc.protocol.versions import PROTOCOL_VERSION
 FEWEST_HIDING = 3
 """Of fewer updates, each trainer can compute the others from the public models."""
 
+RequireRoom = Callable[[ModelSpec, ChainParams], None]
+
 logger = logging.getLogger(__name__)
 
 
@@ -108,6 +110,8 @@ def prepare_chain(
     keys: tuple[tuple[Identity, ...], tuple[Identity, ...]] | None = None,
     shards: Shards | None = None,
     given_names: GivenNames = NO_NAMES,
+    *,
+    require_room: RequireRoom | None = None,
 ) -> PreparedChain:
     """Return the data from which a run in one process creates its nodes.
 
@@ -117,6 +121,7 @@ def prepare_chain(
         keys: The trainers' and the validators' keys. By default, they are derived from the seed.
         shards: The nodes' data. It saves loading the data again, and names the trainers after their sites.
         given_names: The user's names for the nodes, which replace all others.
+        require_room: As for ``build_genesis``.
 
     Raises:
         UsageError: If no chain can run with these parameters.
@@ -128,7 +133,9 @@ def prepare_chain(
     trainer_keys = [trainer.public_key for trainer in trainers]
     validator_keys = [validator.public_key for validator in validators]
     common = find_common_examples(settings, task) if shards is None else shards.common_examples
-    genesis, initial_model = build_genesis(settings, task, trainer_keys, validator_keys, agreements, names, common)
+    genesis, initial_model = build_genesis(
+        settings, task, trainer_keys, validator_keys, agreements, names, common, require_room=require_room
+    )
     warn_of_single_step(settings.training, settings.params)
 
     fitted_settings = fit_to_model(settings, task, genesis.model)
@@ -228,6 +235,8 @@ def build_genesis(
     agreements: Agreements | None = None,
     names: Mapping[bytes, str] | None = None,
     common_examples: CommonExamples | None = None,
+    *,
+    require_room: RequireRoom | None = None,
 ) -> tuple[Genesis, Vector]:
     """Create a chain's genesis, and warn of settings that reveal data or lack a defence.
 
@@ -239,6 +248,8 @@ def build_genesis(
         agreements: The trainers' agreed sizes, and which are known to differ.
         names: The members' names by public key. It may have more keys.
         common_examples: The examples that all validators will get. The genesis holds their digest.
+        require_room: Raises UsageError if there is no room for this model with these params. It is called before the
+            first model is computed, which may itself need too much memory.
 
     Returns:
         The genesis, and the first model, of shape (D,).
@@ -253,6 +264,8 @@ def build_genesis(
         require_gradients(task)
     spec = build_model_spec(task.model_info(), CHUNK_SIZE)
     settings = fit_to_model(settings, task, spec)
+    if require_room is not None:
+        require_room(spec, settings.params)
 
     agreed = agreements or Agreements({}, ())
     params = set_known_to_differ(set_sizes(settings.params, agreed.sizes), agreed.known_to_differ)

@@ -285,6 +285,14 @@ spec:
         env:
         - {name: CHAIN, value: flobc-chain}
         - {name: VALUES, value: '{"fixed":{"chain.seed":"0","chain.task":"digits","data.partition":"","genesis.admission":"invite","genesis.founders":null,"trainers.perPod":1},"hasData":true,"ownData":false,"shards":null,"trainerSets":[{"attack":"","count":2,"first":0,"group":"","name":"flobc-trainer"}],"validators":["flobc-validator-0","flobc-validator-1"]}'}
+        - {name: CAPACITY, value: '{"keptRounds":0,"limits":[{"bytes":1073741824,"key":"genesis.resources.limits.memory","resource":"the
+            genesis Job''s memory","startMi":412},{"bytes":268435456,"key":"genesis.tmpSize","resource":"the genesis Job''s
+            /tmp","startMi":0},{"bytes":2147483648,"key":"validators.resources.limits.memory","resource":"a validator''s memory","startMi":340},{"bytes":2147483648,"key":"validators.storage","resource":"a
+            validator''s volume","startMi":0},{"bytes":2147483648,"key":"trainers.resources.limits.memory","resource":"a trainer''s
+            memory","startMi":340},{"bytes":1073741824,"key":"trainers.storage","resource":"a trainer''s volume","startMi":0},{"bytes":2147483648,"key":"ledgers.resources.limits.memory","resource":"a
+            ledger''s memory","startMi":140},{"bytes":1073741824,"key":"redis.bundled.resources.limits.memory","resource":"Redis''s
+            memory","startMi":0},{"bytes":5368709120,"key":"redis.bundled.storage","resource":"Redis''s volume","startMi":0},{"bytes":10737418240,"key":"kafka.bundled.storage","resource":"Kafka''s
+            volume","startMi":0}],"perPod":1,"trainers":2,"validators":2}'}
         - {name: ROUNDS, value: '0'}
         - {name: TRAINER_KEYS, value: flobc-trainer-keys}
         - {name: VALIDATOR_KEYS, value: flobc-validator-keys}

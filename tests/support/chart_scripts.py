@@ -108,6 +108,11 @@ def build_job_values(values: Item) -> str:
     return get_environment(get_pod(render(values), "r1-flobc-genesis"))["VALUES"]
 
 
+def build_capacity(values: Item) -> str:
+    """The variable CAPACITY of the genesis Job."""
+    return get_environment(get_pod(render(values), "r1-flobc-genesis"))["CAPACITY"]
+
+
 def run_genesis_job(api: Api, values: Item) -> subprocess.CompletedProcess[str]:
     """Run the genesis Job with the arguments and variables that the chart gives it."""
     job = get_pod(render(values), "r1-flobc-genesis")

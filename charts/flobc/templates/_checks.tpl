@@ -219,26 +219,20 @@
 {{/* Volumes and memory with which a pod would fill up or be killed, without a message of its own. */}}
 {{- define "flobc.checkSizes" -}}
 {{- $values := .Values -}}
-{{- $torchMi := hasPrefix "synthetic" $values.chain.task | ternary 0 200 -}}
-{{- $memoryMi := dict "trainers" (add 140 $torchMi) "ledgers" 140 "explorer" 140 -}}
-{{- $memoryMi = set $memoryMi "validators" (add 140 (mul $values.validators.scorers $torchMi)) -}}
-{{- if $values.genesis.create -}}
-{{- /* The Jobs that create and change the chain also import the Kubernetes library. */ -}}
-{{- $memoryMi = set $memoryMi "genesis" (add 140 72 $torchMi) -}}
-{{- end -}}
+{{- $memoryMi := include "flobc.startMemoryMi" . | fromJson -}}
 {{- range $role, $needed := $memoryMi -}}
 {{- $limit := dig "limits" "memory" "" (get $values $role).resources -}}
 {{- $purpose := eq $role "validators" | ternary "for the processes that score (validators.scorers)" "to start" -}}
-{{- include "flobc.checkSize" (list (printf "%s.resources.limits.memory" $role) $limit (printf "%dMi" $needed) $purpose) -}}
+{{- include "flobc.checkSize" (list (printf "%s.resources.limits.memory" $role) $limit (printf "%dMi" (int $needed)) $purpose) -}}
 {{- end -}}
 {{- if and $values.genesis.create (hasPrefix "script:" $values.chain.task) -}}
 {{- $limit := dig "limits" "memory" "" $values.validators.resources -}}
 {{- $purpose := "for the genesis Job, which has a validator's resources if the task is a script" -}}
-{{- include "flobc.checkSize" (list "validators.resources.limits.memory" $limit (printf "%dMi" $memoryMi.genesis) $purpose) -}}
+{{- include "flobc.checkSize" (list "validators.resources.limits.memory" $limit (printf "%dMi" (int $memoryMi.genesis)) $purpose) -}}
 {{- end -}}
 {{- range $values.trainers.groups -}}
 {{- $key := printf "trainers.groups[%s].resources.limits.memory" .name -}}
-{{- include "flobc.checkSize" (list $key (dig "resources" "limits" "memory" "" .) (printf "%dMi" $memoryMi.trainers) "to start") -}}
+{{- include "flobc.checkSize" (list $key (dig "resources" "limits" "memory" "" .) (printf "%dMi" (int $memoryMi.trainers)) "to start") -}}
 {{- end -}}
 {{- include "flobc.checkSize" (list "trainers.storage" $values.trainers.storage "32Mi" "for keys and unsent updates") -}}
 {{- include "flobc.checkSize" (list "validators.storage" $values.validators.storage "128Mi" "for updates and models") -}}

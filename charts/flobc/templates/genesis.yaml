@@ -57,6 +57,7 @@ spec:
           env:
             - {name: CHAIN, value: {{ $chain | quote }}}
             - {name: VALUES, value: {{ include "flobc.jobValues" . | quote }}}
+            - {name: CAPACITY, value: {{ include "flobc.capacity" . | quote }}}
             - {name: ROUNDS, value: {{ .Values.rounds | int64 | quote }}}
             - {name: TRAINER_KEYS, value: {{ include "flobc.trainerKeys" . | quote }}}
             - {name: VALIDATOR_KEYS, value: {{ $keys | quote }}}
@@ -80,15 +81,7 @@ spec:
             - {name: FLOBC_DATA_DIR, value: /data-sets}
             {{- end }}
           securityContext: {{- toYaml $.Values.containerSecurityContext | nindent 12 }}
-          {{- /* A script runs up to its loop to build the first model, so it needs a validator's memory and GPUs. */}}
-          {{- $resources := deepCopy (hasPrefix "script:" .Values.chain.task | ternary .Values.validators .Values.genesis).resources }}
-          {{- /* The Job loads the data of a claim as a trainer does, so it may need as much memory. */}}
-          {{- $limit := dig "limits" "memory" "" $resources }}
-          {{- $trainerLimit := dig "limits" "memory" "" .Values.trainers.resources }}
-          {{- if and .Values.data.existingClaim $limit $trainerLimit (lt (include "flobc.amount" $limit | float64) (include "flobc.amount" $trainerLimit | float64)) }}
-          {{- $_ := set $resources.limits "memory" $trainerLimit }}
-          {{- end }}
-          resources: {{- toYaml $resources | nindent 12 }}
+          resources: {{- include "flobc.genesisResources" . | nindent 12 }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
             {{- if $data }}

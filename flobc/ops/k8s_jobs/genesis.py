@@ -1,6 +1,7 @@
 """Creates a chain's genesis and keys, and stores them in Kubernetes.
 
 Every step is idempotent and reuses stored keys. All pods wait for the ConfigMap with the genesis, so it is stored last.
+Nothing is stored if the values are refused, for example because the model exceeds the release's CAPACITY.
 If OPERATOR_KEY is set, new trainers need an invitation to join, and the Job stores one.
 
 The ConfigMap also says how the data is divided: into one shard for each trainer of the install, by the partition that
@@ -128,13 +129,17 @@ def _create(client: NamespaceClient, options: Sequence[str], values: ReleaseValu
     for secret in secrets:
         if not secret.restore(client, root):
             missing_secrets.append(secret)
-    operator = _ensure_operator(client, folder) if "OPERATOR_KEY" in os.environ else None
+
+    has_operator = "OPERATOR_KEY" in os.environ
+    operator_secret = client.find("secrets", os.environ["OPERATOR_KEY"]) if has_operator else None
+    operator = _prepare_operator(operator_secret, folder) if has_operator else None
 
     first_options = list_first_options(values)
     operator_option = [] if operator is None else ["--operator", operator.public_key.hex()]
     trainer_names = ",".join(trainer.name for trainer in founders)
     name_options = ["--trainer-names", trainer_names, "--validator-names", ",".join(values.validators)]
-    create_chain(root, [*options, *first_options, *operator_option, *name_options])
+    capacity_option = ["--capacity", os.environ["CAPACITY"]]
+    create_chain(root, [*options, *first_options, *operator_option, *name_options, *capacity_option])
 
     genesis = load_genesis(root)
     settings = load_settings(root, genesis.params)
@@ -143,10 +148,12 @@ def _create(client: NamespaceClient, options: Sequence[str], values: ReleaseValu
     division = divide_data(genesis, values, division_settings, None)
     entries = _read_entries(root)
 
-    # Refused values must leave no keys of nodes behind, so these are stored only now. The ConfigMap comes last.
+    # Refused values must leave no keys behind, so these are stored only now. The ConfigMap comes last.
     for secret in missing_secrets:
         secret.store(client, root)
     if operator is not None:
+        if operator_secret is None:
+            client.create("secrets", os.environ["OPERATOR_KEY"], {"operator": (folder / "operator").read_bytes()})
         ensure_invitation(client, genesis, operator, folder)
 
     annotations = {
@@ -299,13 +306,12 @@ def load_operator(client: NamespaceClient, folder: Path) -> Identity:
     return load_key_file(folder / "operator")
 
 
-def _ensure_operator(client: NamespaceClient, folder: Path) -> Identity:
-    """Return the operator's key. Create the key and its Secret first if the Secret does not exist."""
-    if client.find("secrets", os.environ["OPERATOR_KEY"]) is None:
-        create_key_file(folder / "new-operator")
-        entries = {"operator": (folder / "new-operator").read_bytes()}
-        client.create("secrets", os.environ["OPERATOR_KEY"], entries)
-    return load_operator(client, folder)
+def _prepare_operator(secret: StoredObject | None, folder: Path) -> Identity:
+    """Write the operator's stored key to ``folder``, or a new one if there is no Secret yet, and return it."""
+    if secret is None:
+        return create_key_file(folder / "operator")
+    write_private(folder / "operator", secret.entries["operator"])
+    return load_key_file(folder / "operator")
 
 
 def ensure_invitation(client: NamespaceClient, genesis: Genesis, operator: Identity, folder: Path) -> None:

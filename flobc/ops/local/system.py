@@ -70,7 +70,7 @@ from flobc.ops.local.kafka import start_kafka
 from flobc.ops.local.launcher import HOST, Launch, start_together, stop_processes
 from flobc.ops.local.redis import start_redis
 from flobc.preparation.data_shards import build_shards
-from flobc.preparation.genesis_builder import prepare_chain, state_budget
+from flobc.preparation.genesis_builder import RequireRoom, prepare_chain, state_budget
 from flobc.preparation.member_names import NO_NAMES, GivenNames
 from flobc.preparation.resolve import note_codec_reason
 from flobc.preparation.run_sites import list_sites, name_sites
@@ -104,6 +104,8 @@ def create_system(
     ledgers: int,
     names: GivenNames = NO_NAMES,
     slowdowns: Sequence[str] = (),
+    *,
+    require_room: RequireRoom | None = None,
 ) -> None:
     """Write keys, genesis and first model of a new chain. Existing keys are kept.
 
@@ -116,6 +118,7 @@ def create_system(
         names: The founders' names, where the user gave them.
         slowdowns: The slow trainers, as ``FACTOR@SHARE``. They are only checked here, so that a mistake leaves no
             chain behind. ``start_system`` applies them.
+        require_room: Refuses a model for which the services have no room.
 
     Raises:
         UsageError: If the settings, an attack or a slowdown cannot be used.
@@ -148,7 +151,7 @@ def create_system(
 
     trainers = tuple(ensure_key(root, "trainer", index) for index in range(settings.trainers))
     validators = tuple(ensure_key(root, "validator", index) for index in range(settings.validators))
-    prepared = prepare_chain(settings, task, (trainers, validators), shards, names)
+    prepared = prepare_chain(settings, task, (trainers, validators), shards, names, require_room=require_room)
 
     save_sites(root, () if shards is None else list_sites(prepared, shards))
     if shards is not None and (sizes := shards.count_examples()) is not None:

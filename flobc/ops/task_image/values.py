@@ -6,21 +6,17 @@ are added by the formulas of `flobc docs sizing`.
 
 from __future__ import annotations
 
-import math
 from dataclasses import replace
 from typing import Any
 
 from flobc.chain.model_history import choose_interval
 from flobc.numerics.codecs.registry import get_codec
+from flobc.ops.capacity import show_quantity
+from flobc.ops.sizing import GIB, HEADROOM, LEDGER_MODELS, MIB, TRAINER_MODELS, VALIDATOR_MODELS
 from flobc.ops.task_image.trial import Measurement
 from flobc.preparation.codec_choice import choose_codec
 from flobc.protocol.params import ChainParams
 
-MIB = 1 << 20
-GIB = 1 << 30
-HEADROOM = 1.5
-"""The ratio of a memory limit to the request. Allocators fragment memory, and batches differ in size."""
-_STEP_BYTES = 64 * MIB
 _RUNNING_BYTES = 128 * MIB
 """What a running service holds beyond the trial, such as connections and compiled kernels; measured: 90 MiB."""
 _STORED_MODELS = 6
@@ -44,45 +40,43 @@ def build_values(task: str, image: str, measured: Measurement, trainers: int) ->
     update_bytes = get_codec(params.codec, params.density_shift).count_bytes(measured.parameters)
     steps_bytes = 2 * choose_interval(model_bytes // max(update_bytes, 1)) * update_bytes
 
-    tmp_size = _show(max(2 * measured.tmp_bytes, GIB))
+    tmp_size = show_quantity(max(2 * measured.tmp_bytes, GIB))
     # The genesis Job's /tmp is memory, and holds the first model.
     genesis_tmp_bytes = max(2 * (measured.tmp_bytes + model_bytes), 256 * MIB)
 
     # The Job and a validator are two processes each, of which only one loads the task.
     genesis_bytes = measured.services_bytes + measured.genesis_bytes + measured.tmp_bytes + 2 * model_bytes
     # A validator trains too (JOINT-3).
-    validator_bytes = measured.services_bytes + measured.training_bytes + 11 * model_bytes + trainers * update_bytes
+    validator_bytes = measured.services_bytes + measured.training_bytes + VALIDATOR_MODELS * model_bytes
+    validator_bytes += trainers * update_bytes
     redis_bytes = max(4 * (_BLOCKS_BYTES + _STORED_MODELS * model_bytes + steps_bytes), GIB)
 
     return {
         "image": {"references": {"trainer": image, "validator": image}},
         "chain": {"task": task},
-        "genesis": {"resources": _build_resources(genesis_bytes), "tmpSize": _show(genesis_tmp_bytes)},
+        "genesis": {"resources": _build_resources(genesis_bytes), "tmpSize": show_quantity(genesis_tmp_bytes)},
         "trainers": {
-            "resources": _build_resources(measured.training_bytes + _RUNNING_BYTES + 10 * model_bytes),
+            "resources": _build_resources(measured.training_bytes + _RUNNING_BYTES + TRAINER_MODELS * model_bytes),
             "tmpSize": tmp_size,
-            "storage": _show(max(6 * model_bytes + 4 * update_bytes, GIB)),
+            "storage": show_quantity(max(6 * model_bytes + 4 * update_bytes, GIB)),
         },
         "validators": {
             "resources": _build_resources(validator_bytes + _RUNNING_BYTES),
             "tmpSize": tmp_size,
-            "storage": _show(max(2 * (11 * model_bytes + 3 * trainers * update_bytes), 2 * GIB)),
+            "storage": show_quantity(max(2 * (11 * model_bytes + 3 * trainers * update_bytes), 2 * GIB)),
         },
-        "ledgers": {"resources": _build_resources(320 * MIB + 3 * model_bytes)},
+        "ledgers": {"resources": _build_resources(320 * MIB + LEDGER_MODELS * model_bytes)},
         "redis": {
             "bundled": {
-                "resources": {"limits": {"memory": _show(redis_bytes)}},
-                "storage": _show(max(1.5 * redis_bytes, 5 * GIB)),
+                "resources": {"limits": {"memory": show_quantity(redis_bytes)}},
+                "storage": show_quantity(max(1.5 * redis_bytes, 5 * GIB)),
             }
         },
     }
 
 
 def _build_resources(needed_bytes: float) -> dict[str, dict[str, str]]:
-    return {"requests": {"memory": _show(needed_bytes)}, "limits": {"memory": _show(HEADROOM * needed_bytes)}}
-
-
-def _show(size_bytes: float) -> str:
-    """Return a Kubernetes quantity, rounded up, so that small changes of a measurement do not change the values."""
-    rounded = math.ceil(size_bytes / _STEP_BYTES) * _STEP_BYTES
-    return f"{rounded // GIB}Gi" if rounded % GIB == 0 else f"{rounded // MIB}Mi"
+    return {
+        "requests": {"memory": show_quantity(needed_bytes)},
+        "limits": {"memory": show_quantity(HEADROOM * needed_bytes)},
+    }

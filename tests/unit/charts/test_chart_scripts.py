@@ -25,7 +25,17 @@ from flobc.preparation.data_shards import build_shards
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import get_sizes
-from tests.support.chart_scripts import Api, build_job_values, enrol, mount, run_genesis_job, run_job, serve_api, store
+from tests.support.chart_scripts import (
+    Api,
+    build_capacity,
+    build_job_values,
+    enrol,
+    mount,
+    run_genesis_job,
+    run_job,
+    serve_api,
+    store,
+)
 from tests.support.settings import resolve_keywords
 
 pytestmark = pytest.mark.slow
@@ -68,7 +78,7 @@ def published() -> Iterator[Api]:
 
 
 def publish(api: Api, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
-    variables = NAMES | LIMITS | {"VALUES": build_job_values(VALUES)} | variables
+    variables = NAMES | LIMITS | {"VALUES": build_job_values(VALUES), "CAPACITY": build_capacity(VALUES)} | variables
     return run_job(api, "publish-genesis", *(arguments or ARGUMENTS), **variables)
 
 
@@ -89,6 +99,15 @@ def test_stored_keys_outlive_the_release_and_are_never_printed(published: Api) -
     for kind in ("VALIDATOR_KEYS", "TRAINER_KEYS", "OPERATOR_KEY"):
         for key in published.get_entries("secrets", NAMES[kind]).values():
             assert key.decode().strip().rpartition(":")[2] not in published.output
+
+
+def test_invalid_a_model_that_the_release_cannot_hold_leaves_nothing_behind(api: Api) -> None:
+    refused = run_genesis_job(api, {"chain": {"task": "synthetic:parameters=124000000"}})
+    assert refused.returncode == 2
+    (message,) = refused.stderr.splitlines()
+    assert "cannot hold a model of 124,000,000 weights" in message
+    assert "--set validators.resources.limits.memory=" in message
+    assert api.objects == {}
 
 
 def test_an_existing_chain_is_left_unchanged(published: Api) -> None:

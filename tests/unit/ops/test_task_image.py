@@ -13,9 +13,10 @@ import pytest
 from flobc.cli.main import EXIT_USAGE, main
 from flobc.learning.user_code.plugins import require_code
 from flobc.learning.user_code.task_code import find_task_code
+from flobc.ops.sizing import MIB
 from flobc.ops.task_image.context import find_code, list_files, list_requirements, write_context
 from flobc.ops.task_image.trial import Measurement
-from flobc.ops.task_image.values import MIB, build_values
+from flobc.ops.task_image.values import build_values
 from tests.support.chart import ROOT, get_pod, render
 from tools import sizing
 

@@ -24,7 +24,7 @@ from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import ValueType, digest, expand_path
 from flobc.errors import UsageError
 from flobc.learning.task_api.common_examples import FILE_NAME
-from flobc.learning.task_api.task import Task
+from flobc.ops.capacity import Capacity, parse_capacity
 from flobc.ops.local.system import create_system
 from flobc.preparation.member_names import GivenNames, validate_given_names
 from flobc.preparation.resolve import describe_codec, resolve, set_members
@@ -32,6 +32,7 @@ from flobc.protocol.genesis import get_chain_id
 
 _MAX_KEY_BYTES = 4_096
 _NAMES = ValueType("LIST", "names with commas between them", lambda given: given.split(","), ",".join)
+_CAPACITY = ValueType("JSON", "the limits of a release, as its chart writes them", parse_capacity)
 COMMON_OPTIONS = (
     "--dir",
     "--task",
@@ -58,6 +59,7 @@ COMMON_OPTIONS = (
 @option(
     "--rounds", PARAMETERS["rounds"].kind, "number of rounds that the chain trains; --dp-epsilon must last for them"
 )
+@option("--capacity", _CAPACITY, "for the chart's genesis Job: refuse a model that these limits cannot hold")
 @parameter_options(SERVICE_PARAMETERS)
 @own_data_options
 def genesis(
@@ -66,6 +68,7 @@ def genesis(
     trainer_names: list[str] | None,
     validator_names: list[str] | None,
     rounds: int | None,
+    capacity: Capacity | None,
     given: Given,
     own_data: OwnData,
     console: Console,
@@ -88,13 +91,13 @@ def genesis(
     names = GivenNames(trainer_names or (), validator_names or ())
     validate_given_names("--trainer-names", names.trainers, settings.trainers)
     validate_given_names("--validator-names", names.validators, settings.validators)
-    _write_chain(settings, task, root, names, console)
+
+    require_room = None if capacity is None else capacity.require_room
+    create_system(root, settings, task, ledgers=0, names=names, require_room=require_room)
+    _report_chain(settings, root, console)
 
 
-def _write_chain(settings: ResolvedSettings, task: Task, root: Path, names: GivenNames, console: Console) -> None:
-    """Write keys, genesis, first model and settings of a new chain; existing keys are kept."""
-    create_system(root, settings, task, ledgers=0, names=names)
-
+def _report_chain(settings: ResolvedSettings, root: Path, console: Console) -> None:
     new_genesis = load_genesis(root)
     chain_id = get_chain_id(new_genesis).hex()
     influence = describe_influence(new_genesis.params, new_genesis.trainers)
