@@ -16,6 +16,7 @@ from flobc import (
     TrainSettings,
     Vector,
     get_public_seed,
+    should_stop,
     split_three_ways,
 )
 
@@ -59,15 +60,18 @@ class SoftmaxRegression:
         # The order of batches protects nothing. Noise that hides examples must come from the secret ``seed`` itself.
         rng = np.random.default_rng(get_public_seed(seed))
         vector = vector.copy()
-        for _ in range(settings.epochs or 1):
-            order = rng.permutation(len(examples))
-            for start in range(0, len(order), settings.batch_size):
-                batch = examples[order[start : start + settings.batch_size]]
-                errors = _predict(vector, batch.features)
-                errors[np.arange(len(batch)), batch.labels] -= 1.0
-                gradient = np.concatenate([(batch.features.T @ errors).ravel(), errors.sum(axis=0)])
-                vector -= np.float32(settings.learning_rate / len(batch)) * gradient
-        return TrainResult(vector, len(examples), self.evaluate(vector, examples).loss)
+        orders = [rng.permutation(len(examples)) for _ in range(settings.epochs or 1)]
+        starts = range(0, len(examples), settings.batch_size)
+        batches = (examples[order[start : start + settings.batch_size]] for order in orders for start in starts)
+
+        for step, batch in enumerate(batches, 1):
+            errors = _predict(vector, batch.features)
+            errors[np.arange(len(batch)), batch.labels] -= 1.0
+            gradient = np.concatenate([(batch.features.T @ errors).ravel(), errors.sum(axis=0)])
+            vector -= np.float32(settings.learning_rate / len(batch)) * gradient
+            if should_stop(step):  # optional: lets the trainer train during the pause under ssp and bap
+                break
+        return TrainResult(vector, len(examples), self.evaluate(vector, examples).loss, step)
 
     def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
         """Return the mean cross-entropy and the share of correct answers."""

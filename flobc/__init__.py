@@ -44,6 +44,7 @@ if TYPE_CHECKING:
         Trigger,
         TriggerTask,
     )
+    from flobc.learning.task_api.stopping import should_stop
     from flobc.learning.task_api.task import (
         DatasetExamples,
         DataSource,
@@ -133,6 +134,7 @@ __all__ = [
     "run",
     "run_experiment",
     "search_attacks",
+    "should_stop",
     "split_three_ways",
     "tokenize",
     "verify",

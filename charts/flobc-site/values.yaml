@@ -126,7 +126,8 @@ site:
 
 # The pod of each study.
 studies:
-  # Requests and limits of trainer, validator, ledger and explorer together. Add a GPU here.
+  # Requests and limits of trainer, validator, ledger and explorer together. Add a GPU here. The trainer uses as many
+  # threads as the CPU limit has cores, or else the request.
   resources:
     requests: {cpu: 250m, memory: 1Gi}
     limits: {memory: 4Gi}

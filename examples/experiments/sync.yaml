@@ -11,7 +11,7 @@ notes:
     slow trainers. The round timeout is the default of one minute, except in the rows with "6 s".
   - By default, an update may be 4 blocks late. With "staleness 16", those of the slow trainers are not too late for bap.
   - With "own classes", each trainer has two classes, and shares them with one other trainer.
-  - The number of trainings includes those whose update came too late, or was replaced by a newer one.
+  - The number of trainings includes those whose update came too late, or was replaced by a newer one, but no training that the next block stopped.
   - >
     In the paper's parts, a bsp round always lasts its period of 40 s, as in the prototype. Trust is equal, every trainer draws
     from the whole training set, and the model is linear. The paper gives no speeds; here a training takes 10 to 50 s.
@@ -44,6 +44,29 @@ parts:
     measures: [settled_accuracy, accuracy_gain, worst_site_accuracy, equal_work_accuracy, height, trainings]
     charts:
       - {kind: curves, title: Test accuracy by time, x: time, lines: scheme, panels: slow trainers have}
+  - name: pause
+    title: Equal trainers, and a pause as long as the training
+    fixed_time: true
+    baseline: {scheme: bsp}
+    simulation:
+      run: {task: "fashion-mnist:small", trainers: 8, validators: 4, rounds: 1000, time_limit: 2min, encryption: false}
+      training: {steps: 20, batch_size: 50, learning_rate: 0.1}
+      speeds: {training: 1s, variation: 5%, aggregating: 800ms}
+    axes:
+      - name: setting
+        points:
+          - {name: SGD IID}
+          - {name: SGD Dirichlet 0.5, simulation: {data: {partition: "dirichlet:0.5"}}}
+          - {name: SGD Dirichlet 0.1, simulation: {data: {partition: "dirichlet:0.1"}}}
+          - name: Adam Dirichlet 0.1
+            simulation: {data: {partition: "dirichlet:0.1"}, training: {optimizer: adam, learning_rate: 0.003}}
+      - name: scheme
+        points:
+          - {name: bsp}
+          - {name: ssp, simulation: {run: {sync: ssp}}}
+    measures: [settled_accuracy, accuracy_gain, time_to_baseline, height, lowest_honest_trust]
+    charts:
+      - {kind: curves, title: Test accuracy by time, x: time, lines: scheme, panels: setting}
   - name: paper-rounds
     title: The paper's settings, for 30 rounds
     simulation:

@@ -32,8 +32,12 @@ def train_batch(engine: LearningEngine, trainings: Sequence[Training], finishes:
         finishes: For each training, the function that turns its trained update into a result.
 
     Returns:
-        The result of each ``finish``. If the model is no longer stored, all results are None.
+        The result of each ``finish``. All results are None if the model is no longer stored, or if all trainings were
+        stopped while they waited for a worker.
     """
+    if all(training.is_stopped() for training in trainings):
+        return [None] * len(trainings)
+
     try:
         base, updates = engine.train_updates(trainings[0].model, trainings)
     except NotFoundError:  # the chain has newer blocks, and this model was deleted

@@ -22,6 +22,7 @@ from flobc.learning.privacy.secret_seed import SecretSeed
 from flobc.learning.task_api.calls import has_train_many
 from flobc.learning.task_api.capabilities import FeedbackTask, PartitionedTask, StatefulTask, has_capability
 from flobc.learning.task_api.model_spec import build_step_coding
+from flobc.learning.task_api.stopping import StopSignal, stoppable_by
 from flobc.learning.task_api.task import Examples, Task, TrainResult, TrainSettings, Vector
 from flobc.learning.task_api.unread_settings import requiring_reads
 from flobc.node.masked_updates import find_masked_coding
@@ -90,6 +91,9 @@ class Training:
         secret: 32 bytes from which all noise follows, that of a private update and that of the task's own code.
         state: The trainer's own state, or None if the task has none.
         feedback: The results of the evaluations of earlier rounds, if the task uses them.
+        carry: Progress that no earlier update contains, for the trained coordinates. It is added to the certified
+            model before the training.
+        stop: Ends the training early. None means that it runs to its end.
     """
 
     model: bytes
@@ -104,10 +108,21 @@ class Training:
     secret: bytes = field(default=b"", repr=False)
     state: bytes | None = field(default=None, repr=False)
     feedback: Sequence[bytes] = field(default=(), repr=False)
+    carry: Vector | None = None
+    stop: StopSignal | None = None
 
     def get_start(self, base: Vector) -> Vector:
         """Return the vector (D,) to start from. ``base`` is the certified model."""
-        return base if self.start is None else self.start
+        if self.carry is None:
+            return base if self.start is None else self.start
+
+        start = base.copy()
+        start[: len(self.carry)] += self.carry
+        return start
+
+    def is_stopped(self, steps: int = 0) -> bool:
+        """Return whether the training has to stop once it has taken this many steps."""
+        return self.stop is not None and steps >= self.stop.get_max_steps()
 
     def build_task_seed(self) -> int:
         """Return the seed that the task gets (PRIV-14). Without a secret, this is the public seed."""
@@ -127,6 +142,8 @@ class TrainedUpdate:
         examples: The number of examples that a task with partitions reports, because only the task knows their sizes.
         loss: The mean training loss.
         period_s: When the task began and ended by ``time.monotonic``, for all trainings that it computed together.
+        steps: How many steps the training has taken, or 1 if it cannot be stopped.
+        is_stopped: Whether it was stopped. It then has no update.
     """
 
     vector: Vector | None
@@ -135,6 +152,8 @@ class TrainedUpdate:
     examples: int | None = None
     loss: float = math.nan
     period_s: tuple[float, float] = field(default=(0.0, 0.0), compare=False)
+    steps: int = 1
+    is_stopped: bool = False
 
 
 class RemoteTraining(ABC):
@@ -164,7 +183,8 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
         return task.train_updates(coding, base, trainings)
 
     started_s = time.monotonic()
-    outcomes = deque(_run_trainings(task, coding, base, trainings))
+    with stoppable_by([training.stop for training in trainings if training.stop is not None]):
+        outcomes = deque(_run_trainings(task, coding, base, trainings))
     period_s = (started_s, time.monotonic())
     if len(outcomes) != len(trainings):
         raise UsageError(f"{task.name} trained {len(outcomes)} models instead of {len(trainings)}; fix its train_many.")
@@ -173,9 +193,15 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
     updates = []
     for training in trainings:
         result, state = outcomes.popleft()  # so that each vector is freed as soon as it is encoded
-        trained = finish_training(coding, base, training, result.vector)
+        if training.is_stopped(result.steps):
+            trained = TrainedUpdate(result.vector, None, is_stopped=True)
+        else:
+            trained = finish_training(coding, base, training, result.vector)
+
         examples = max(1, result.examples) if has_partitions else None
-        updates.append(replace(trained, state=state, examples=examples, loss=result.loss, period_s=period_s))
+        updates.append(
+            replace(trained, state=state, examples=examples, loss=result.loss, period_s=period_s, steps=result.steps)
+        )
     return updates
 
 
@@ -219,7 +245,7 @@ def _train_one(task: Task, base: Vector, training: Training, settings: TrainSett
 def _train_privately(task: Task, mechanism: Mechanism, base: Vector, training: Training) -> TrainResult:
     rate = training.settings.learning_rate
     vector = train_privately(task, training.get_start(base), training.shard, rate, mechanism, training.secret)
-    return TrainResult(vector, len(training.shard), math.nan)
+    return TrainResult(vector, len(training.shard), math.nan, steps=len(training.shard))
 
 
 def _train_with_state(task: Task, base: Vector, training: Training) -> tuple[TrainResult, bytes]:

@@ -145,6 +145,7 @@ class WallScheduler:
         on_job: Callable[[str, float], None] = lambda _kind, _duration_s: None,
     ) -> None:
         self._executor = executor
+        self._dedicated_executors: dict[str, ThreadPoolExecutor] = {}
         self._attended = attended
         self._on_job = on_job
 
@@ -158,6 +159,10 @@ class WallScheduler:
     def now_ms(self) -> int:
         """Milliseconds since the scheduler was created."""
         return int((time.monotonic() - self._start_s) * 1000)
+
+    def dedicate(self, kind: str, executor: ThreadPoolExecutor) -> None:
+        """Run all later jobs of this kind in their own executor."""
+        self._dedicated_executors[kind] = executor
 
     def has_jobs(self, other_than: str) -> bool:
         """Return whether a job of another kind was submitted, and its result has not been handled yet."""
@@ -179,7 +184,7 @@ class WallScheduler:
             done(future.result())
 
         context = contextvars.copy_context()  # the job belongs to the trace in which it was submitted
-        job_future = self._executor.submit(context.run, do)
+        job_future = self._dedicated_executors.get(kind, self._executor).submit(context.run, do)
         job_future.add_done_callback(lambda future: self.post(lambda: finish(future)))
 
     def post(self, callback: Callable[[], None]) -> None:

@@ -5,9 +5,15 @@ Theory of operation: the driver calls ``step`` after every event. ``step`` asks 
 from the certified model, encodes the update and signs it. The loop then publishes the signed update.
 
 The trainer remembers the highest (base height, k) that it signed, so it never signs two headers with the same pair.
-After a restart, ``TrainerSpec.signed`` restores this memory. If the result of a running training can no longer be used,
-the trainer abandons it and starts a new one. If the chain allows several updates per base, the next training continues
-from the last local model.
+After a restart, ``TrainerSpec.signed`` restores this memory.
+
+*One training at a time.* If a block makes the running training useless, the trainer stops it after its current step,
+and starts the next one only when it has ended.
+
+*Carry.* If the chain allows several updates per base, the trainer continues from its own model as soon as it has sent
+an update. The next block stops this further training. The progress since the update that the chain has used is added to
+the new model, and the next training starts from this sum (ROUND-31). A task that cannot be stopped gets no further
+training, because the next round would have to wait for its end.
 
 A trainer that cannot deliver an update leaves, so that the round does not wait for it. If a block shows it as overdue
 or absent although it can train, it asks to return (SYNC-26). A trainer whose script has finished never returns.
@@ -26,10 +32,12 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
-from typing import NamedTuple
+
+import numpy as np
 
 from flobc.errors import DataError, LocalProtocolError
 from flobc.learning.task_api.capabilities import ProcessTask, has_capability
+from flobc.learning.task_api.stopping import StopSignal
 from flobc.learning.task_api.task import Examples, TrainSettings, Vector
 from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.node.batched_training import AddTraining, train_batch
@@ -56,6 +64,7 @@ from flobc.protocol.messages import Join, MaskingKey, Presence, Status, UpdateHe
 from flobc.protocol.roles import trainer as rules
 from flobc.protocol.roles.duty_types import Duty, Publish, Train
 from flobc.protocol.update_protection import get_protection
+from flobc.text.warning_once import warn_once
 
 logger = logging.getLogger(__name__)
 
@@ -154,24 +163,31 @@ WrapTrainer = Callable[[TrainerSpec, TrainerContext], TrainerSpec]
 class LocalResult:
     """The result of a local training: the payload, and the vector and state with which the next training starts.
 
-    ``payload`` is None if the training diverged or its base model is no longer stored. ``clipped`` counts the values
-    that were too large for secure aggregation.
+    ``payload`` is None if the training was stopped or diverged, or if its base model is no longer stored. ``clipped``
+    counts the values that were too large for secure aggregation. ``steps`` is 1 if the training cannot be stopped.
     """
 
     payload: Payload | None
     vector: Vector | None
     state: bytes = b""
     clipped: int = 0
+    steps: int = 1
 
 
 _NO_UPDATE = LocalResult(None, None)
 
 
-class _LocalModel(NamedTuple):
-    """The last trained model, from which a further update of the same base continues."""
+@dataclass
+class _LocalModels:
+    """The models that a trainer has trained from one base. All have the shape (D,).
 
-    base_height: int
-    vector: Vector
+    Attributes:
+        newest: The model after the last step. A further training continues from it.
+        sent: The model that each published update describes, by k.
+    """
+
+    newest: Vector
+    sent: dict[int, Vector]
 
 
 def derive_noise_secret(key: Identity, chain: bytes, trainer: bytes, base_height: int, k: int) -> bytes:
@@ -209,6 +225,7 @@ class TrainerNode:
         add_training: Adds a training to a batch with those of other trainers. By default, each is a separate job.
         trace_training: Returns a context manager that is entered around the start of each training.
         on_trained: Called when a training ends. Only this and a new state of the chain need a ``step``.
+        on_stop: Called when the trainer has set the signal that stops its training.
         on_abandoned: Called with the height of a base that has become too old before the first update from it.
         on_clipped: Called with the number of values that secure aggregation clipped in an update, unless it is 0.
     """
@@ -223,6 +240,7 @@ class TrainerNode:
         add_training: AddTraining | None = None,
         trace_training: Callable[[Train], AbstractContextManager[None]] = lambda _: contextlib.nullcontext(),
         on_trained: Callable[[], None] = lambda: None,
+        on_stop: Callable[[], None] = lambda: None,
         on_abandoned: Callable[[int], None] = lambda _: None,
         on_clipped: Callable[[int], None] = lambda _: None,
     ) -> None:
@@ -233,6 +251,7 @@ class TrainerNode:
         self._add_training = add_training
         self._trace_training = trace_training
         self._on_trained = on_trained
+        self._on_stop = on_stop
         self._on_abandoned = on_abandoned
         self._on_clipped = on_clipped
 
@@ -248,7 +267,9 @@ class TrainerNode:
             self._remember(header)
 
         self._running_duty: Train | None = None  # the training that runs
-        self._local_model: _LocalModel | None = None
+        self._stop = StopSignal()  # of that training
+        self._is_stoppable = True  # as far as the last training has shown
+        self._local_models: _LocalModels | None = None  # from the last base
         self._diverged_base = -1
         self._unreleased: list[Payload] = []  # signed updates that the maker has not released yet
 
@@ -296,7 +317,8 @@ class TrainerNode:
         """Do what the chain's state asks of this trainer. The driver calls this after every event.
 
         The trainer publishes signed updates that were held back, tells the validators if it leaves or returns, sends
-        its request to join or its masking key, and starts the next training if one is due.
+        its request to join or its masking key, stops a training that has become useless, and starts the next one if
+        it is due.
 
         Returns:
             Whether a record of this trainer changed the chain's state at once, so that the driver must step again.
@@ -319,6 +341,7 @@ class TrainerNode:
         self._last_inputs = duty_inputs
 
         self._correct_status()
+        self._stop_if_useless()
 
         for duty in self._get_duties():
             if isinstance(duty, Publish) and isinstance(duty.message, Join | MaskingKey):
@@ -328,7 +351,28 @@ class TrainerNode:
                     return True  # the remaining duties belong to the old state
             if isinstance(duty, Train) and not self.has_finished and self._may_start(duty):
                 self._start(duty)
+
+        # A trainer that rests in this round carries nothing into a later one, in which its progress would be stale.
+        if self._running_duty is None and self._role.signed[0] < state.height:
+            self._local_models = None
         return False
+
+    def stop_training(self) -> None:
+        """Stop the running training after its current step, if there is one. It then gives no update."""
+        if self._running_duty is not None and not self._stop.is_set():
+            self._stop.set()
+            self._on_stop()
+
+    def _stop_if_useless(self) -> None:
+        duty = self._running_duty
+        if duty is None or self._stop.is_set() or rules.is_of_use(self._role, self._state, duty):
+            return
+        if duty.k > 0 and self._unreleased:  # an attacker that holds updates back wants as many as it can get
+            return
+
+        if duty.k == 0:  # ``k`` numbers a trainer's updates from one base, so 0 is the first
+            self._on_abandoned(duty.base_height)
+        self.stop_training()
 
     def announce(self, status: Status) -> None:
         """Tell the validators that this trainer leaves or is present.
@@ -381,30 +425,35 @@ class TrainerNode:
             self.announce(Status.PRESENT)
 
     def _may_start(self, duty: Train) -> bool:
-        """Return whether the trainer may start this training now.
-
-        A running training is abandoned if its base is too old, or if a block already contains an update of this trainer
-        from that base. Several updates from one base count only if they are decided in the same round.
-        """
-        if not self._spec.maker.takes_part() or duty.base_height == self._diverged_base or self._exceeds_budget(duty):
+        """Return whether the trainer may start this training now."""
+        if self._running_duty is not None or not self._spec.maker.takes_part():
+            return False
+        if duty.base_height == self._diverged_base or self._exceeds_budget(duty):
             return False
 
-        running_duty = self._running_duty
-        return running_duty is None or not rules.is_of_use(self._role, self._state, running_duty.base_height)
+        if duty.k > 0 and not self._is_stoppable:
+            warn_once(
+                f"Trainers wait for the block after each update, as with --sync bsp, because a training of "
+                f"{self._context.engine.task.name} has only one step or cannot be stopped (`flobc docs choose-values`)."
+            )
+            return False
+        return True
 
     def _start(self, duty: Train) -> None:
-        """Start a training on a worker. If another one is running, its result will be ignored."""
-        # ``k`` numbers a trainer's updates from one base, so 0 is the first.
-        if self._running_duty is not None and self._running_duty.k == 0:
-            self._on_abandoned(self._running_duty.base_height)
+        """Start a training on a worker."""
         self._running_duty = duty
+        self._stop = StopSignal()
 
+        carry = None
         if duty.k == 0:  # updates from one base are cumulative, so all of them start with the same residual
             self._choose_residual()
+            carry = self._take_carry()
         state = self._state
-        training = self._spec.maker.prepare(self._build_training(duty, state))
+        training = self._spec.maker.prepare(self._build_training(duty, state, carry))
 
         def sign_on_worker(base: Vector, trained: TrainedUpdate) -> LocalResult:
+            if trained.is_stopped:
+                return LocalResult(None, trained.vector)
             return self._sign(duty, state, training, base, trained)
 
         def publish_on_loop(result: LocalResult | None) -> None:
@@ -421,15 +470,32 @@ class TrainerNode:
                 duration_ms = durations.draw(durations.train_ms, self._role.key.hex(), duty.base_height, duty.k)
                 self._environment.clock.submit("train", train_alone, duration_ms, publish_on_loop)
 
-    def _build_training(self, duty: Train, state: ChainState) -> Training:
+    def _take_carry(self) -> Vector | None:
+        """Return the progress since the update that the chain has used or may use, and forget the local models.
+
+        Running statistics are left out, because the sum of a variance and a difference could be negative.
+        """
+        models = self._local_models
+        self._local_models = None
+        if models is None:
+            return None
+
+        used = rules.choose_residual(self._state, [self._last_headers[k] for k in sorted(self._last_headers)])
+        sent = None if used is None else models.sent.get(used.k)
+        if sent is None or sent is models.newest:
+            return None
+
+        trained = slice(self._context.engine.coding.layout.trained)
+        carry = models.newest[trained] - sent[trained]
+        return self._context.hold(carry) if np.isfinite(carry).all() else None
+
+    def _build_training(self, duty: Train, state: ChainState, carry: Vector | None) -> Training:
         """Return all inputs of the training that ``duty`` asks for, so that a worker needs nothing of this node."""
         context = self._context
         spec = self._spec
 
         # The first update starts from the base. A further one of the same base continues the last training.
-        start = None
-        if duty.k > 0 and self._local_model is not None and self._local_model.base_height == duty.base_height:
-            start = self._local_model.vector
+        start = None if self._local_models is None else self._local_models.newest
 
         first_round = get_protection(state.params).first_training_round
         noise_key = context.noise_key or spec.identity
@@ -442,10 +508,12 @@ class TrainerNode:
             encodes=True,
             load_residual=self._load_residual,
             ahead=context.ahead,
-            continues=rules.is_k_wanted(state.params, duty.k + 1),
+            continues=rules.is_k_wanted(state.params, 1),
             secret=derive_noise_secret(noise_key, state.chain, self._role.key, duty.base_height, duty.k),
             state=None if context.states is None else context.states.read(spec.index, duty.base_height + 1, duty.k),
             feedback=context.feedback[: duty.base_height],
+            carry=carry,
+            stop=self._stop,
         )
 
     def _remember(self, header: UpdateHeader) -> None:
@@ -481,7 +549,7 @@ class TrainerNode:
         if residual is not None and len(residual) == self._context.engine.coding.layout.size:
             return residual
 
-        if header is self._residual_header:  # otherwise this training was abandoned
+        if header is self._residual_header:  # otherwise a simulation has computed a training that was stopped later
             logger.warning(
                 "%s lacks the residual of its update from base %d, so that part of its training is lost.",
                 self._state.get_name(self._spec.identity.public_key),
@@ -557,7 +625,8 @@ class TrainerNode:
         vector = None
         if training.continues and trained.vector is not None:
             vector = context.hold(trained.vector)
-        return LocalResult(payload, vector, trained.state, clipped=0 if masked is None else masked.clipped)
+        clipped = 0 if masked is None else masked.clipped
+        return LocalResult(payload, vector, trained.state, clipped=clipped, steps=trained.steps)
 
     def _mask(self, update: EncodedUpdate, state: ChainState) -> MaskedUpdate | None:
         """Mask an update from the head of ``state``, if the chain has secure aggregation. A worker thread runs this."""
@@ -571,11 +640,14 @@ class TrainerNode:
         return mask_update(coding, decode_floats(memoryview(update.chunks[0])), party, state.quorum)
 
     def _take_result(self, duty: Train, result: LocalResult) -> None:
-        """Publish the update of a training that has ended, or leave if it gave none."""
-        if duty is not self._running_duty:  # the training was abandoned
-            return
+        """Publish the update of a training that has ended, or leave if it gave none. Keep a stopped one's progress."""
         self._running_duty = None
         self._on_trained()
+
+        if self._stop.is_set():  # the training may have been complete by then, but no block would use its update
+            if self._local_models is not None and result.vector is not None:
+                self._local_models.newest = result.vector
+            return
 
         if result.payload is None:
             task = self._context.engine.task
@@ -587,7 +659,10 @@ class TrainerNode:
 
         if self._context.states is not None:
             self._context.states.write(self._spec.index, duty.base_height + 1, duty.k, result.state)
-        self._local_model = None if result.vector is None else _LocalModel(duty.base_height, result.vector)
+        self._is_stoppable = result.steps > 1
+        if self._is_stoppable and result.vector is not None:
+            earlier_models = {} if self._local_models is None else self._local_models.sent
+            self._local_models = _LocalModels(result.vector, earlier_models | {duty.k: result.vector})
         self._remember(result.payload.header)
 
         if result.clipped:

@@ -31,6 +31,9 @@ from flobc_trainer.service import run_trainer
 
 T = TypeVar("T")
 
+_STEP_S = 0.05
+"""A slow trainer notices a stop as if each of its steps took this long."""
+
 
 class ExperimentSettings(TrainerSettings):
     """A trainer's settings, and what its trainers do differently. An entry without ``@[NUMBER]`` applies to all."""
@@ -54,7 +57,10 @@ class SlowMaker(UpdateMaker):
     def make(self, duty: Train, training: Training, base: Vector, trained: TrainedUpdate) -> EncodedUpdate | None:
         """Wait, then return the update. Trainings that were computed together have one end, and so wait only once."""
         started_s, ended_s = trained.period_s
-        self.wait(max(0.0, started_s + self.factor * (ended_s - started_s) - time.monotonic()))
+        left_s = started_s + self.factor * (ended_s - started_s) - time.monotonic()
+        while left_s > 0 and not training.is_stopped():
+            self.wait(min(left_s, _STEP_S))
+            left_s -= _STEP_S
         return self.inner.make(duty, training, base, trained)
 
     def takes_part(self) -> bool:

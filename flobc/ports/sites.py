@@ -35,6 +35,9 @@ EXIT_NO_PROXY = 69
 EXIT_NOT_ISOLATED = 78
 """The exit codes of a pod that cannot reach the first port, and of one that can reach the second (sysexits.h)."""
 
+TRAINER_THREADS = "TRAINER_THREADS"
+"""The variable that tells a study's process how many cores its trainer is granted. Its other nodes use one thread."""
+
 
 @dataclass(frozen=True)
 class Assignment:

@@ -76,6 +76,7 @@ class EventLoop:
         self.connections = connections or ConnectionMonitor(self.metrics, {})
 
         self._executor = ThreadPoolExecutor(workers or available_cores(), "flobc-worker", initializer=prepare_worker)
+        self._added_executors: list[ThreadPoolExecutor] = []
         self.scheduler = WallScheduler(self._executor, attended=True, on_job=self._on_job)
         self._busy_since_s: float | None = None
 
@@ -86,6 +87,18 @@ class EventLoop:
         self._turns = 0
         self.watchdog = Watchdog(self.stopping, self.fail)
         self.watchdog.watch("The event loop", lambda: self._turns)
+
+    def add_workers(self, kind: str, count: int, prepare_worker: Callable[[], None]) -> None:
+        """Run all jobs of one kind on threads of their own, so that they neither delay other jobs nor wait for them.
+
+        Args:
+            kind: The kind with which these jobs are submitted.
+            count: How many of them run at once.
+            prepare_worker: Called once on each of these threads, before its first job.
+        """
+        executor = ThreadPoolExecutor(count, f"flobc-{kind}", initializer=prepare_worker)
+        self._added_executors.append(executor)
+        self.scheduler.dedicate(kind, executor)
 
     def run(self, *, step: Callable[[], None] = lambda: None, on_stop: Callable[[], None] = lambda: None) -> None:
         """Handle events until ``stop`` or ``fail`` is called, then wait for the running jobs.
@@ -109,7 +122,8 @@ class EventLoop:
             self.has_failed = self.failure is not None or not self.stopping.is_set()
             self.stopping.set()
             on_stop()
-            self._executor.shutdown(wait=True, cancel_futures=True)
+            for executor in (self._executor, *self._added_executors):
+                executor.shutdown(wait=True, cancel_futures=True)
 
         self.raise_failure()
 

@@ -1220,7 +1220,9 @@ spec:
         - {name: FLOBC_KAFKA, value: 'flobc-kafka.flobc.svc:9092'}
         - {name: FLOBC_METRICS, value: '[::]:9100'}
         - {name: FLOBC_LOG_LEVEL, value: INFO}
-        - {name: OMP_NUM_THREADS, value: '1'}
+        - name: OMP_NUM_THREADS
+          valueFrom:
+            resourceFieldRef: {resource: requests.cpu}
         - {name: FLOBC_GENESIS, value: /data/genesis}
         - {name: FLOBC_DATA, value: /data}
         - {name: FLOBC_REUSE_SHARDS, value: 'true'}

@@ -25,6 +25,7 @@ from flobc.learning.task_api.calls import closing_task
 from flobc.learning.task_api.model_constants import LOOP_LENGTH, digest_text, list_model_constants
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_spec import build_model_spec
+from flobc.learning.task_api.stopping import StopSignal, stoppable_by
 from flobc.learning.user_code.task_code import validate_same_code
 from flobc.ops.local.free_ports import find_free_port
 from flobc.preparation.genesis_builder import validate_same_model
@@ -218,6 +219,20 @@ def test_epochs_of_other_lengths_are_reported_in_a_run_and_by_a_service(samples,
         task.assign_node("trainer", 1, os.environ["FLOBC_LAUNCHER"])
         validate_same_model(task, genesis)
     assert caplog.text.count("differ in length") == (0 if samples else 2)
+
+
+def test_a_stopped_script_replies_after_its_step_on_all_ranks_and_then_continues(python, open_task, monkeypatch):
+    """ROUND-31."""
+    monkeypatch.setenv("FLOBC_LAUNCHER", shlex.join(with_ranks(python)))
+    ranks = 'torch.distributed.init_process_group("gloo"); model = nn.parallel.DistributedDataParallel(model)'
+    wait_for_stop = 'while step == 2 and not any(pathlib.Path(os.environ["FLOBC_SCRIPT_FOLDER"]).glob("stop")): pass'
+    task, splits, vector = open_task(write(ranks, f'step == 2 and open("third", "w")\n    {wait_for_stop}'))
+
+    signal = StopSignal()
+    with ThreadPoolExecutor(1) as executor, stoppable_by([signal]):
+        executor.submit(lambda: (wait_until(Path("third").exists, "the third step"), signal.set()))
+        assert task.train(vector, splits.train, STEPS, 0).steps == 3
+    assert task.train(vector, splits.train, STEPS, 0).steps == 4
 
 
 def test_a_validator_that_has_run_out_of_batches_never_reaches_the_ending_again(open_task):

@@ -240,7 +240,7 @@ class Trainer(Follower):
         base = np.zeros(MODEL.size, np.float32)
         vector = self._random.uniform(0.4, 0.5, MODEL.size).astype(np.float32)
         update = make_update(self._network.engine.coding, base, vector, base, None, candidate=None)
-        done(finish(base, TrainedUpdate(None, update)))
+        done(finish(base, TrainedUpdate(None, update, steps=2)))
 
     def _send_update(self, payload: Payload) -> None:
         self._network.payloads[payload.header.update_id] = payload

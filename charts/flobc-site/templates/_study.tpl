@@ -48,6 +48,14 @@ kind: Pod
       env:
         - {name: FLOBC_REDIS, value: "127.0.0.1:6379"}
         - {name: FLOBC_METRICS, value: "[::]:9100"}
+        {{- /* Without a limit, the trainer would start a thread for each core of the machine. */}}
+        {{- range $kind := list "limits" "requests" }}
+        {{- if dig $kind "cpu" "" $studies.resources }}
+        - name: TRAINER_THREADS
+          valueFrom: {resourceFieldRef: {resource: {{ $kind }}.cpu}}
+        {{- break }}
+        {{- end }}
+        {{- end }}
       ports:
         - {name: ledger, containerPort: 9100}
         - {name: trainer, containerPort: 9101}

@@ -15,6 +15,23 @@ topologySpreadConstraints:
   valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
 {{- end -}}
 
+{{/* The threads of a service. A trainer gets one for each core of its CPU limit, or else of its request, unless several
+     trainers or a launcher's ranks share its pod. Without this, it would start one for each core of the machine. */}}
+{{- define "flobc.threadsVariable" -}}
+{{- $options := dict -}}
+{{- if eq .role "trainer" }}{{ $options = include "flobc.options" . | fromYaml }}{{ end -}}
+{{- $given := list -}}
+{{- range $options.extraEnv }}{{ $given = append $given .name }}{{ end -}}
+{{- $resource := "" -}}
+{{- if and $options.resources (not $options.launcher) (eq (int .root.Values.trainers.perPod) 1) -}}
+{{- if dig "requests" "cpu" "" $options.resources }}{{ $resource = "requests.cpu" }}{{ end -}}
+{{- if dig "limits" "cpu" "" $options.resources }}{{ $resource = "limits.cpu" }}{{ end -}}
+{{- end -}}
+{{- if not (has "OMP_NUM_THREADS" $given) -}}
+- {name: OMP_NUM_THREADS, {{ if $resource }}valueFrom: {resourceFieldRef: {resource: {{ $resource }}}}{{ else }}value: "1"{{ end }}}
+{{- end -}}
+{{- end -}}
+
 {{/* Settings of all services that take part in the chain. Takes root and role. */}}
 {{- define "flobc.settings" -}}
 - {name: FLOBC_KAFKA, value: {{ include "flobc.kafkaAddress" .root | quote }}}
@@ -23,7 +40,7 @@ topologySpreadConstraints:
 {{- end }}
 - {name: FLOBC_METRICS, value: "[::]:9100"}
 - {name: FLOBC_LOG_LEVEL, value: {{ .root.Values.logLevel | quote }}}
-- {name: OMP_NUM_THREADS, value: "1"}
+{{ include "flobc.threadsVariable" . }}
 {{- with .root.Values.tracing }}
 {{- if .endpoint }}
 - {name: OTEL_EXPORTER_OTLP_ENDPOINT, value: {{ .endpoint | quote }}}

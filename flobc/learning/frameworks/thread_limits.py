@@ -1,15 +1,52 @@
-"""Prepares workers: limits the threads that libraries use, so that results do not depend on the number of cores."""
+"""Prepares workers: sets how many threads the libraries use.
+
+The last bits of a sum depend on how many threads compute it. So validators and ``flobc run`` compute with one thread in
+each worker. No node repeats the training of a trainer service, so that one uses all the cores that it is granted.
+"""
 
 from __future__ import annotations
 
+import os
 import secrets
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from flobc.errors import UsageError
 from flobc.learning.privacy.default_generators import seed_defaults
 from flobc.learning.privacy.secret_seed import SecretSeed
-from flobc.numerics.thread_pool import run_inline
+from flobc.numerics.thread_pool import available_cores, run_inline
+
+THREADS_VARIABLE = "OMP_NUM_THREADS"
+"""The number of threads of torch, of numpy's linear algebra, and of most other libraries."""
+
+
+def count_training_threads(trainers: int) -> int:
+    """Return the threads of one training, if this many trainers share the cores that this process may use.
+
+    That is an equal share of the cores, unless the operator has set ``OMP_NUM_THREADS``.
+
+    Raises:
+        UsageError: The variable is not a positive number.
+    """
+    text = os.environ.get(THREADS_VARIABLE, "")
+    if not text:
+        return max(1, available_cores() // max(1, trainers))
+
+    outermost = text.partition(",")[0].strip()  # OpenMP allows a number for each level of nesting
+    if not outermost.isdecimal() or int(outermost) == 0:
+        raise UsageError(
+            f"{THREADS_VARIABLE} must be a number of threads, such as 4, not {text!r}; correct or unset it."
+        )
+    return int(outermost)
+
+
+def prepare_training_thread(threads: int) -> None:
+    """Let the calling thread train with this many threads."""
+    if "torch" in sys.modules:
+        sys.modules["torch"].set_num_threads(threads)
+    if threads == 1:
+        run_inline()
 
 
 def limit_threads() -> None:

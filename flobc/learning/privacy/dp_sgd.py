@@ -24,6 +24,7 @@ import numpy as np
 
 from flobc.errors import UsageError
 from flobc.learning.task_api.capabilities import GradientTask, has_capability
+from flobc.learning.task_api.stopping import should_stop
 from flobc.learning.task_api.task import Examples, Task, Vector
 from flobc.numerics.numba_support import Float32s, Int64s, kernel
 
@@ -102,11 +103,16 @@ def train_privately(
         secret: Bytes that only this trainer knows.
 
     Returns:
-        The model after the step, as float32 of shape (D,).
+        The model after the step, as float32 of shape (D,). For ``should_stop``, each example counts as a step. A
+        stopped training returns ``vector``, because the privacy account covers no sum of only some examples.
     """
     gradient_sum = np.zeros(len(vector), np.int64)
+    num_summed = 0
     for gradients in get_gradient_task(task).iterate_gradients(vector, examples):
         add_clipped(np.ascontiguousarray(gradients), STEPS / mechanism.clip, gradient_sum)
+        num_summed += len(gradients)
+        if should_stop(num_summed):
+            return vector
 
     noise_key = hashlib.sha256(secret + gradient_sum.tobytes()).digest()
     gradient_sum += draw_noise(noise_key, len(gradient_sum), mechanism.noise * STEPS)

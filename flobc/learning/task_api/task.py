@@ -529,11 +529,14 @@ class TrainResult:
         vector: The trained model, float32 of shape (D,).
         examples: The number of examples that were used.
         loss: Their mean loss during training.
+        steps: How many steps the loop has taken, if it asks ``should_stop`` after each. A training that cannot be
+            stopped counts as one step.
     """
 
     vector: Vector
     examples: int
     loss: float
+    steps: int = 1
 
 
 @dataclass(frozen=True)

@@ -12,6 +12,7 @@ from flobc.errors import UsageError
 from flobc.learning.data.partitioning import split_three_ways
 from flobc.learning.privacy.secret_seed import get_public_seed
 from flobc.learning.task_api.capabilities import Suggestions
+from flobc.learning.task_api.stopping import get_max_steps, should_stop
 from flobc.learning.task_api.task import (
     DataSource,
     Evaluation,
@@ -103,6 +104,8 @@ def build_synthetic_task(options: SyntheticOptions, name: str) -> TorchTask | Tr
 _TRIVIAL_RATE = 0.1
 _TRIVIAL_NOISE = 0.001
 _BLOCK = 1024
+_TRIVIAL_STEPS = 100
+"""A training consists of this many steps, so that a stop takes effect within a hundredth of ``training_ms``."""
 
 
 @dataclass(frozen=True)
@@ -137,11 +140,11 @@ class TrivialTask:
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
         """Move a tenth of the way to zero and add a little noise to the first block."""
-        _wait(self.options.training_ms)
-        trained = np.float32(1.0 - _TRIVIAL_RATE) * vector
+        steps = _wait_in_steps(self.options.training_ms)
+        trained = np.float32(1.0 - _TRIVIAL_RATE * (steps / _TRIVIAL_STEPS)) * vector
         noise = self._draw_block(get_public_seed(seed))
         trained[: len(noise)] += np.float32(_TRIVIAL_NOISE) * noise
-        return TrainResult(trained, len(examples), self._loss(vector))
+        return TrainResult(trained, len(examples), self._loss(vector), steps)
 
     def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
         """Return the mean square of the first block as the loss; the accuracy falls as the loss rises."""
@@ -157,6 +160,20 @@ class TrivialTask:
         self.model_info().require_vector(vector)
         block = vector[:_BLOCK].astype(np.float64)
         return float(np.dot(block, block)) / len(block)
+
+
+def _wait_in_steps(duration_ms: int) -> int:
+    """Wait as long as a training takes, or until it is stopped. Return how many steps that stands for."""
+    if not duration_ms:
+        return min(_TRIVIAL_STEPS, max(1, get_max_steps()))
+
+    started_s = time.monotonic()
+    for step in range(1, _TRIVIAL_STEPS + 1):
+        # Each step has a fixed end, so that the delays of ``sleep`` do not add up.
+        time.sleep(max(0.0, started_s + duration_ms / 1000 * step / _TRIVIAL_STEPS - time.monotonic()))
+        if should_stop(step):
+            break
+    return step
 
 
 def _wait(duration_ms: int) -> None:

@@ -25,15 +25,15 @@ from flobc.errors import FlobcError
 from flobc.extras import has_extra
 from flobc.host.process_memory import collecting_rarely
 from flobc.host.process_pool import can_fork
-from flobc.learning.frameworks.thread_limits import renew_default_generators
+from flobc.learning.frameworks.thread_limits import THREADS_VARIABLE, renew_default_generators
 from flobc.learning.user_code.task_code import guess_torch_use
 from flobc.node.warm_up import warm_up_trainer, warm_up_validator
 from flobc.protocol.genesis import Genesis
 
 HOST = "127.0.0.1"
 STOP_S = 15.0
-ONE_THREAD = {"OMP_NUM_THREADS": "1"}
-"""Many processes share this machine's cores."""
+ONE_THREAD = {THREADS_VARIABLE: "1"}
+"""Many processes share this machine's cores. Only a trainer's own variables may grant it more."""
 
 
 @dataclass(frozen=True)
@@ -56,7 +56,7 @@ class Launch:
         Raises:
             UsageError: If it is already running.
         """
-        self.process.start(self.command, {**self.environment, **ONE_THREAD})
+        self.process.start(self.command, {**ONE_THREAD, **self.environment})
 
 
 def start_together(launches: Sequence[Launch], genesis: Genesis) -> None:
@@ -114,7 +114,9 @@ def fork_services(parent: int, launches: Sequence[Launch], genesis: Genesis) -> 
 
         if os.getppid() != parent:  # the command was killed, and `flobc down` may have run since
             break
-        if not can_fork():
+        # A fork would keep the single thread with which this process has loaded the libraries.
+        has_more_threads = launch.environment.get(THREADS_VARIABLE, "1") != "1"
+        if has_more_threads or not can_fork():
             launch.start_alone()
         elif launch.process.fork() == 0:
             return launch

@@ -59,6 +59,7 @@ from flobc.config.process_names import INDEX
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import SHARD_SIZES
 from flobc.errors import FlobcError, UsageError
+from flobc.learning.frameworks.thread_limits import THREADS_VARIABLE, count_training_threads
 from flobc.learning.task_api.calls import describe_missing_feedback
 from flobc.learning.task_api.capabilities import ExplainedTask, PartitionedTask, has_capability
 from flobc.learning.task_api.common_examples import FILE_NAME as COMMON_EXAMPLES_DATA_FILE
@@ -289,6 +290,10 @@ def _build_launch(root: Path, settings: ResolvedSettings, plan: SystemPlan, role
     environment = _build_environment(root, settings, plan, role, index)
 
     if role == "trainer":
+        # Validators need no share of the cores, because they mostly work while trainers wait.
+        if not os.environ.get("FLOBC_LAUNCHER"):  # each of a launcher's ranks would take the whole share
+            environment[THREADS_VARIABLE] = str(count_training_threads(plan.trainers))
+
         variables = _build_experiment_variables(root, settings, plan, plan.list_trainers(index))
         if variables:
             program = EXPERIMENTAL_TRAINER

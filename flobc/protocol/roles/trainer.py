@@ -53,9 +53,15 @@ def get_duty_inputs(role: TrainerRole, state: ChainState) -> tuple[object, ...]:
     return (role, state.head, state.core.trainers, state.core.samples, state.params)
 
 
-def is_of_use(role: TrainerRole, state: ChainState, base_height: int) -> bool:
-    """Return whether an update from this base could still be decided."""
-    return is_base_open(state, role.key, base_height)
+def is_of_use(role: TrainerRole, state: ChainState, duty: Train) -> bool:
+    """Return whether a running training continues (ROUND-31).
+
+    The first training from a base continues while its update could still be decided. A further one only fills the time
+    until the next block.
+    """
+    if duty.k > 0 and duty.base_height < state.height:
+        return False
+    return is_base_open(state, role.key, duty.base_height)
 
 
 def choose_residual(state: ChainState, headers: Sequence[UpdateHeader]) -> UpdateHeader | None:

@@ -44,6 +44,7 @@ LAST_ROUNDS = 5
 """``settled_accuracy`` is the mean accuracy of this many last rounds, because the accuracy of one model fluctuates."""
 BASELINE_MEASURES = {
     "rounds_to_baseline": "final_accuracy",
+    "time_to_baseline": "settled_accuracy",
     "accuracy_gain": "settled_accuracy",
     "equal_work_accuracy": "trainings",
 }
@@ -207,6 +208,18 @@ def _count_rounds_to_baseline(trial: TrialResult, baseline: float | None) -> flo
     return next((test.height for test in tests if test.accuracy >= baseline), tests[-1].height + 1)
 
 
+def _find_time_to_baseline(trial: TrialResult, baseline: float | None) -> float | None:
+    """Return the first virtual second at which the mean accuracy of the last rounds is ``baseline``, or None."""
+    tests = trial.list_tests()
+    if baseline is None:
+        return None
+
+    for end in range(LAST_ROUNDS, len(tests) + 1):
+        if statistics.fmean(test.accuracy for test in tests[end - LAST_ROUNDS : end]) >= baseline:
+            return tests[end - 1].virtual_ms / 1000
+    return None
+
+
 def _compute_gain(trial: TrialResult, baseline: float | None) -> float | None:
     accuracy = MEASURES["settled_accuracy"].compute(trial, None)
     return None if accuracy is None or baseline is None else accuracy - baseline
@@ -261,6 +274,7 @@ MEASURES: dict[str, Measure] = {
     "equal_work_accuracy": Measure("test accuracy after as many trainings as the baseline", "%", _test_at_equal_work),
     "trainings": Measure("trainings in all", "", lambda trial, _: sum(_list_trainings(trial)) or None),
     "rounds_to_baseline": Measure("rounds to the baseline's final accuracy", "", _count_rounds_to_baseline),
+    "time_to_baseline": Measure("virtual time to the baseline's settled accuracy", "s", _find_time_to_baseline),
     "target_round": Measure("first round at the target", "", _of_tests(lambda tests: tests[0].height, at_target=True)),
     "target_s": Measure(
         "virtual time to the target", "s", _of_tests(lambda tests: tests[0].virtual_ms / 1000, at_target=True)

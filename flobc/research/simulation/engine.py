@@ -417,7 +417,7 @@ class SimulationEngine:
         keys = [identity.public_key for identity in self._deps.prepared.trainers]
         for index, key in enumerate(keys):
             if key in unsampled_keys:
-                self._trainers.let_sleep(index)
+                self._trainers.let_sleep(index, state)
         return [index for index, key in enumerate(keys) if key not in unsampled_keys]
 
     def _open_round(self, state: ChainState) -> None:

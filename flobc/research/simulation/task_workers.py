@@ -13,8 +13,11 @@ from __future__ import annotations
 import functools
 import os
 import pickle
+import tempfile
 from collections.abc import Callable, Sequence
+from concurrent.futures import wait
 from dataclasses import replace
+from pathlib import Path
 from typing import Any, TypeVar
 
 import cloudpickle  # type: ignore[import-untyped]
@@ -32,6 +35,7 @@ from flobc.learning.task_api.calls import (
     train_many,
 )
 from flobc.learning.task_api.capabilities import LoopDeclaringTask, PartitionedTask, has_capability
+from flobc.learning.task_api.stopping import StopSignal
 from flobc.learning.task_api.task import Evaluation, Examples, Task, TrainResult, TrainSettings, Vector
 from flobc.node.local_update import RemoteTraining, TrainedUpdate, Training, UpdateCoding, load_nothing, train_updates
 
@@ -40,6 +44,9 @@ _NICENESS = 10
 
 This saves a sixth of a round's time.
 """
+
+_STOP_POLL_S = 0.01
+"""A worker learns of a stop at most this late. Steps that are worth stopping take longer."""
 
 T = TypeVar("T")
 
@@ -111,8 +118,20 @@ class TaskInProcesses(RemoteTraining):
         return self._call_in_worker(measure, vector, examples)
 
     def train_updates(self, coding: UpdateCoding, base: Vector, trainings: Sequence[Training]) -> list[TrainedUpdate]:
-        """Call the function ``train_updates`` in a worker process."""
-        return self._call_in_worker(train_updates, coding, base, [_load_residual(training) for training in trainings])
+        """Call the function ``train_updates`` in a worker process, and pass the signals to stop on to it."""
+        trainings = [_load_residual(training) for training in trainings]
+        signals = [training.stop for training in trainings if training.stop is not None]
+        if not signals:
+            return self._call_in_worker(train_updates, coding, base, trainings)
+
+        with tempfile.TemporaryDirectory(prefix="flobc-stop-") as folder:
+            signal = _FileSignal(max(signal.get_max_steps() for signal in signals), Path(folder, "stop"))
+            arguments = (coding, base, [replace(training, stop=signal) for training in trainings])
+            job = self._pool.submit(_call_with_task, train_updates, cloudpickle.dumps(arguments))
+            while wait([job], _STOP_POLL_S).not_done:
+                if all(training.is_stopped() for training in trainings):
+                    signal.set()
+            return self._pool.get_result(job)
 
     def close(self) -> None:
         """End all worker processes."""
@@ -121,6 +140,20 @@ class TaskInProcesses(RemoteTraining):
     def _call_in_worker(self, work: Callable[..., T], *arguments: Any) -> T:
         result: T = self._pool.call(_call_with_task, work, cloudpickle.dumps(arguments))
         return result
+
+
+class _FileSignal(StopSignal):
+    """A signal whose copies in other processes are set with it, because it is set while a file exists."""
+
+    def __init__(self, max_steps: int, path: Path) -> None:
+        super().__init__(max_steps)
+        self._path = path
+
+    def get_max_steps(self) -> int:
+        return 0 if self._path.exists() else super().get_max_steps()
+
+    def set(self) -> None:
+        self._path.touch()
 
 
 def _load_residual(training: Training) -> Training:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import functools
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
 from flobc.learning.task_api.calls import prefers_many
+from flobc.learning.task_api.capabilities import ProcessTask, has_capability
+from flobc.learning.task_api.stopping import StopSignal
 from flobc.learning.task_api.task import Examples, TrainSettings, Vector
 from flobc.node.batched_training import Finish, train_batch
 from flobc.node.chain_followers import Environment, Follower
@@ -20,6 +22,7 @@ from flobc.ports.stores import ModelStore, Payload
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Announcement, Join, UpdateHeader, decode_record
+from flobc.protocol.parameter_fields import divide_up
 from flobc.research.simulation.attacker_knowledge import Adversary, WaitingAttacker
 from flobc.research.simulation.clock_skew import NodeClock
 from flobc.research.simulation.stragglers import Speeds
@@ -41,13 +44,25 @@ FIRST_ENTROPY = bytes(8)
 """What a simulated node draws at its first start. A later start draws its count, or the time, in as many bytes."""
 
 
-@dataclass(frozen=True)
+@dataclass(eq=False)
 class _PendingTraining:
+    """A training on the virtual clock. It ``is_over`` once it was delivered, or replaced by a stopped one."""
+
     training: Training
+    started_ms: int
     due_ms: int
     finish: Finish[Any]
     done: Callable[[Any], None]
-    is_wanted: Callable[[], bool]
+    is_trainer_running: Callable[[], bool]
+    is_over: bool = False
+
+    def is_wanted(self) -> bool:
+        return not self.is_over and self.is_trainer_running()
+
+    def deliver(self, result: Any) -> None:
+        if self.is_wanted():
+            self.is_over = True
+            self.done(result)
 
 
 @dataclass
@@ -58,8 +73,8 @@ class _Queue:
     planned_ms: int = -1
 
 
-_Group = tuple[bytes, TrainSettings]
-"""What trainings must share to be computed together: the digest of their base model, and their settings."""
+_Group = tuple[bytes, TrainSettings, int | None]
+"""What trainings must share to be computed together: their base model's digest, settings, and step of their stop."""
 
 
 class TrainingPool:
@@ -68,6 +83,9 @@ class TrainingPool:
     Which trainings are computed together depends only on virtual time. So the result is the same with any number of
     threads. Models that do not profit from batched training are trained separately on all threads. With a real-time
     clock, each training starts at once. All methods run on the simulation's loop.
+
+    A training that is stopped costs what it costs a service: it ends with the step that is running at that virtual
+    time. All its steps take equally long. One that cannot be stopped is a single step.
     """
 
     def __init__(self, engine: LearningEngine, clock: Scheduler, *, is_virtual: bool = True) -> None:
@@ -75,6 +93,11 @@ class TrainingPool:
         self._engine = engine
         self._clock = clock
         self._groups: dict[_Group, _Queue] = {}
+        self._runs_scripts = has_capability(engine.task, ProcessTask)
+
+        # The steps of the last complete training, by the size of its shard, and of any size.
+        self._steps_by_size: dict[int, int] = {}
+        self._last_steps = 1
 
         model_size = max(1, engine.genesis.model.size)
         self._pass_size = min(MAX_PASS_MODELS, max(2, MAX_PASS_FLOATS // model_size))
@@ -87,7 +110,7 @@ class TrainingPool:
         finish: Finish[R],
         done: Callable[[R | None], None],
         is_wanted: Callable[[], bool],
-    ) -> None:
+    ) -> Callable[[], None]:
         """Schedule a training.
 
         Args:
@@ -96,13 +119,41 @@ class TrainingPool:
             finish: A function that turns the trained model into the result, on the worker that trained it.
             done: The callback that receives the result.
             is_wanted: A function that returns False once the trainer has stopped. ``done`` is then not called.
+
+        Returns:
+            A function to call when the trainer sets the training's signal to stop.
         """
+        now_ms = self._clock.now_ms
         if not self._is_virtual:
-            self._submit([_PendingTraining(training, self._clock.now_ms, finish, done, is_wanted)])
+            self._submit([_PendingTraining(training, now_ms, now_ms, finish, done, is_wanted)])
+            return _do_nothing
+
+        # The workers must not see the trainer's signal, because the step that it hits would depend on their speed.
+        pending = _PendingTraining(replace(training, stop=None), now_ms, now_ms + duration_ms, finish, done, is_wanted)
+        self._enqueue(pending)
+        return functools.partial(self._stop, pending)
+
+    def _stop(self, pending: _PendingTraining) -> None:
+        """Replace a training by one that ends with the step which is running now."""
+        if pending.is_over:
             return
 
-        group = (training.model, training.settings)
-        pending_training = _PendingTraining(training, self._clock.now_ms + duration_ms, finish, done, is_wanted)
+        training = pending.training
+        all_steps = self._steps_by_size.get(len(training.shard), self._last_steps)
+        duration_ms = pending.due_ms - pending.started_ms
+        steps = max(1, divide_up((self._clock.now_ms - pending.started_ms) * all_steps, duration_ms))
+        due_ms = max(self._clock.now_ms, pending.started_ms + divide_up(duration_ms * steps, all_steps))
+
+        stopped = replace(pending, training=replace(training, stop=StopSignal(steps)), due_ms=due_ms)
+        pending.is_over = True
+        if training.start is None:  # only a further training's progress is carried, so this one needs no computing
+            self._clock.call_later(due_ms - self._clock.now_ms, functools.partial(stopped.deliver, None))
+        else:
+            self._enqueue(stopped)
+
+    def _enqueue(self, pending_training: _PendingTraining) -> None:
+        training = pending_training.training
+        group = (training.model, training.settings, None if training.stop is None else training.stop.get_max_steps())
         queue = self._groups.setdefault(group, _Queue())
         queue.waiting.append(pending_training)
         is_planned = queue.planned_ms >= 0
@@ -130,8 +181,9 @@ class TrainingPool:
         wanted_trainings.sort(key=lambda pending: pending.due_ms)
         block: list[_PendingTraining] = []
         if wanted_trainings and wanted_trainings[0].due_ms <= now_ms:
-            block = wanted_trainings[: self._block_size]
-            wanted_trainings = wanted_trainings[self._block_size :]
+            block = [pending for pending in wanted_trainings if self._may_compute(pending)][: self._block_size]
+            computed = set(block)
+            wanted_trainings = [pending for pending in wanted_trainings if pending not in computed]
 
         queue.waiting = wanted_trainings
         if wanted_trainings:
@@ -146,16 +198,29 @@ class TrainingPool:
         for start in range(0, len(block), pass_size):
             self._submit(block[start : start + pass_size])
 
+    def _may_compute(self, pending: _PendingTraining) -> bool:
+        """Return whether a training may be computed now, although it may be stopped before it is due.
+
+        It is then computed again with fewer steps. That is impossible for a script, which cannot take steps back.
+        """
+        is_further_training = pending.training.start is not None and pending.training.stop is None
+        return pending.due_ms <= self._clock.now_ms or not (self._runs_scripts and is_further_training)
+
     def _submit(self, pending_trainings: list[_PendingTraining]) -> None:
         """Compute trainings in one job, and deliver each result at the time at which it is due."""
         trainings = [pending.training for pending in pending_trainings]
-        finishes = [pending.finish for pending in pending_trainings]
+        finishes = [functools.partial(_finish_with_steps, pending.finish) for pending in pending_trainings]
         first_due_ms = min(pending.due_ms for pending in pending_trainings)
 
-        def schedule_deliveries(results: list[Any]) -> None:
-            for pending, result in zip(pending_trainings, results, strict=True):
+        def schedule_deliveries(outcomes: list[tuple[Any, int] | None]) -> None:
+            for pending, outcome in zip(pending_trainings, outcomes, strict=True):
+                result, steps = outcome or (None, 0)
+                if steps and pending.training.stop is None:
+                    self._steps_by_size[len(pending.training.shard)] = steps
+                    self._last_steps = steps
+
                 delay_ms = pending.due_ms - self._clock.now_ms
-                self._clock.call_later(max(0, delay_ms), functools.partial(_deliver, pending, result))
+                self._clock.call_later(max(0, delay_ms), functools.partial(pending.deliver, result))
 
         self._clock.submit(
             "train",
@@ -165,9 +230,12 @@ class TrainingPool:
         )
 
 
-def _deliver(item: _PendingTraining, result: Any) -> None:
-    if item.is_wanted():
-        item.done(result)
+def _do_nothing() -> None:
+    pass
+
+
+def _finish_with_steps(finish: Finish[R], base: Vector, trained: TrainedUpdate) -> tuple[R, int]:
+    return finish(base, trained), trained.steps
 
 
 @dataclass
@@ -230,20 +298,21 @@ class Trainers:
         trainer.is_leaving = False
         trainer.node.step()
 
-    def let_sleep(self, index: int) -> None:
-        """Stop a trainer when its current training ends."""
+    def let_sleep(self, index: int, state: ChainState) -> None:
+        """Deliver a head for which a trainer was not drawn, and stop the trainer when its current training ends."""
         if index in self._awake:
+            self.on_head(index, state)
             self._awake[index].is_leaving = True
             self.stop_if_leaving(index)
 
     def stop_if_leaving(self, index: int) -> None:
-        """Stop a trainer if ``let_sleep`` was called for it and none of its trainings is running."""
+        """Stop a trainer if ``let_sleep`` was called for it and it is not training."""
         trainer = self._awake.get(index)
-        if trainer is not None and trainer.is_leaving and trainer.num_trainings == 0:
+        if trainer is not None and trainer.is_leaving and not trainer.is_training:
             self.stop(index)
 
     def stop(self, index: int) -> None:
-        """Stop a trainer at once. The results of its running trainings are dropped."""
+        """Stop a trainer at once. The result of its running training is dropped."""
         if index in self._awake:
             self._awake.pop(index).clock.stop()
 
@@ -278,11 +347,12 @@ class _AwakeTrainer(Follower):
     def __init__(self, trainers: Trainers, index: int, state: ChainState, signed: list[UpdateHeader]) -> None:
         self.state = state
         self.clock = NodeClock(trainers.clock, lambda: None)
-        self.num_trainings = 0
+        self.is_training = False
         self.waited_ms = 0
         self.is_leaving = False
         self._trainers = trainers
         self._index = index
+        self._stop_training: Callable[[], None] = _do_nothing
 
         spec = TrainerSpec(
             index,
@@ -306,6 +376,7 @@ class _AwakeTrainer(Follower):
             trainers.adversary.wrap(spec, trainers.context),
             send,
             add_training=self.train,
+            on_stop=self._on_stop,
             on_abandoned=functools.partial(trainers.on_abandoned, index),
         )
 
@@ -326,10 +397,11 @@ class _AwakeTrainer(Follower):
             finish: The function that turns the base model and the trained update into the node's result.
             done: The node's callback for that result. It gets None if the training gave none.
         """
-        self.num_trainings += 1
+        self.is_training = True
 
         def deliver(result: R | None) -> None:
-            self.num_trainings -= 1
+            self.is_training = False
+            self._stop_training = _do_nothing  # the pool's function refers to the training's vectors
             done(result)
             if self.clock.is_running:
                 self.node.step()
@@ -342,9 +414,14 @@ class _AwakeTrainer(Follower):
                 return base, trained_update
 
             hand_to_adversary = functools.partial(self._hand_to_adversary, training, finish, deliver)
-            self._trainers.pool.add(training, duration_ms, pass_on, hand_to_adversary, self._is_running)
+            self._stop_training = self._trainers.pool.add(
+                training, duration_ms, pass_on, hand_to_adversary, self._is_running
+            )
         else:
-            self._trainers.pool.add(training, duration_ms, finish, deliver, self._is_running)
+            self._stop_training = self._trainers.pool.add(training, duration_ms, finish, deliver, self._is_running)
+
+    def _on_stop(self) -> None:
+        self._stop_training()
 
     def _is_running(self) -> bool:
         return self.clock.is_running
@@ -372,6 +449,13 @@ class _AwakeTrainer(Follower):
             deliver(None)
             return
 
+        def end_without_update() -> None:
+            deliver(finish(base, replace(trained_update, is_stopped=True)))
+
+        if trained_update.is_stopped:
+            end_without_update()
+            return
+
         trained_ms = self.clock.now_ms
 
         def send(forged_update: R) -> None:
@@ -379,7 +463,16 @@ class _AwakeTrainer(Follower):
             deliver(forged_update)
 
         def forge() -> None:
+            self._stop_training = _do_nothing
             self.clock.submit("forge", lambda: finish(base, trained_update), duration_ms=0, done=send)
 
-        attacker = WaitingAttacker(self._index, training.settings, base, trained_update.vector, self._is_running, forge)
+        def stop_waiting() -> None:
+            self._stop_training = _do_nothing
+            self.clock.post(end_without_update)
+
+        def is_waiting() -> bool:
+            return self.clock.is_running and self._stop_training is stop_waiting
+
+        self._stop_training = stop_waiting
+        attacker = WaitingAttacker(self._index, training.settings, base, trained_update.vector, is_waiting, forge)
         self._trainers.adversary.hold(attacker)

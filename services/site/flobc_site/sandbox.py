@@ -23,8 +23,9 @@ from pathlib import Path
 from flobc.errors import PACKAGES, UsageError
 from flobc.host.cache_directory import get_cache
 from flobc.host.listeners import listen
+from flobc.learning.frameworks.thread_limits import count_training_threads
 from flobc.ops.local.launcher import HOST, ONE_THREAD
-from flobc.ports.sites import Assignment
+from flobc.ports.sites import TRAINER_THREADS, Assignment
 from flobc.studies.rules.policy import SitePolicy
 from flobc.studies.site.directory import SiteDirectory
 from flobc.studies.site.study_folder import NODES, StudyFolder, get_node
@@ -198,6 +199,7 @@ class LocalRunner:
         command = [sys.executable, "-P", "-m", assignment.program, *folders]
         kernel_cache_root = _SANDBOX_ROOT / "shared" if is_sandboxed else get_cache().parent
         environment = _build_environment(work=study_root / "work", kernels=kernel_cache_root)
+        environment[TRAINER_THREADS] = str(count_training_threads(policy.slots))  # a sandbox cannot read its cgroup
 
         log_folder = self._directory.logs / assignment.name
         self._directory.logs.mkdir(0o700, exist_ok=True)

@@ -36,6 +36,7 @@ from flobc.chain.readers.remote_ledgers import ASKING, watch_ledgers
 from flobc.chain.verification import verify_chain
 from flobc.errors import FlobcError, NotFoundError, TransientError, UsageError, VerificationError
 from flobc.extras import has_extra
+from flobc.learning.frameworks.thread_limits import THREADS_VARIABLE
 from flobc.learning.task_api import common_examples
 from flobc.learning.task_api.calls import closing_task
 from flobc.learning.task_api.task import Vector
@@ -45,7 +46,7 @@ from flobc.model_export.folder import CHAIN
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.launcher import HOST, Launch, become, fork_services, stop_processes
 from flobc.ops.local.redis import start_redis
-from flobc.ports.sites import METRICS_ROLES, PORTS
+from flobc.ports.sites import METRICS_ROLES, PORTS, TRAINER_THREADS
 from flobc.runtime import connection_monitor, flood_monitor
 from flobc.runtime.health_issues import COMMON_EXAMPLES_WARNING_FILE, read_health_issues
 from flobc.runtime.main import EXIT_STOPPED
@@ -206,6 +207,10 @@ class Supervisor:
 
         environment = {f"FLOBC_{name}": str(value) for name, value in settings.items()}
         environment |= self._job.plan.choose_hardware(role)
+        if role == "trainer":
+            # Each of a launcher's ranks would take all threads of the study.
+            granted_threads = "1" if environment["FLOBC_LAUNCHER"] else os.environ.get(TRAINER_THREADS, "1")
+            environment[THREADS_VARIABLE] = self._plan.environment.get(THREADS_VARIABLE, granted_threads)
         return Launch(get_node(self._work, role), role, f"flobc_{role}", environment)
 
     def _require_approved_data(self) -> None:

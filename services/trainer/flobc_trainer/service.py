@@ -51,7 +51,14 @@ from flobc.runtime.participation_monitor import ParticipationMonitor
 from flobc.runtime.settings import TrainerSettings, split_addresses
 from flobc.runtime.study_guard import ServiceChain, load_chain
 from flobc_trainer.monitors import TrainerMonitors, start_monitors
-from flobc_trainer.task_setup import KEPT_MODELS, build_batching, build_engine, build_trainer_context, load_trainers
+from flobc_trainer.task_setup import (
+    KEPT_MODELS,
+    add_training_threads,
+    build_batching,
+    build_engine,
+    build_trainer_context,
+    load_trainers,
+)
 from flobc_trainer.update_spool import (
     SavedModelFiles,
     StoredTrainer,
@@ -131,6 +138,7 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer | 
         engine = build_engine(trainer_setup.task, genesis, models)
         context = build_trainer_context(engine, settings)
         batching = build_batching(engine, trainer_setup.specs, loop)
+        add_training_threads(loop, len(trainer_setup.specs))
         pace = _build_pace(chain, settings, loop)
         host = TrainerHost(
             chain, context, updates_topic, follower, loop, pace=pace, monitors=monitors, batching=batching
@@ -351,6 +359,7 @@ class TrainerHost:
 
         state = self._follower.state
         if self._pace.stop_height.is_reached(state.height):
+            self._stop_trainings()
             self._end_script(state.head.header.model)
             return
         if not self._enter_round(state.height) or not self._chain.allows_work(state, self._loop.fail):
@@ -392,6 +401,10 @@ class TrainerHost:
         self._next_round_ms = scheduler.now_ms + interval_ms
         scheduler.call_later(interval_ms, lambda: None)  # an empty event, which makes the loop call ``_step`` again
         return True
+
+    def _stop_trainings(self) -> None:
+        for trainer in self._trainers:
+            trainer.stop_training()
 
     def _end_script(self, last_model: bytes) -> None:
         """Give the last model to the user's training script, so that the script can run to its end.
@@ -477,7 +490,8 @@ class TrainerHost:
         repeat(last_height=-1, num_stalled_periods=0)  # no block has this height, so this only starts the timer
 
     def _on_stop(self) -> None:
-        """End the script's processes and leave the chain. The loop calls this before it waits for its workers."""
+        """End trainings and scripts, and leave the chain. The loop calls this before it waits for its workers."""
+        self._stop_trainings()
         if self._script is not None:
             self._script.stop_processes()
         self._leave()
@@ -556,6 +570,7 @@ class HostedTrainer:
             add_training=None if batching is None else batching.add,
             trace_training=self._trace_training,
             on_trained=partial(on_trained, self),
+            on_stop=lambda: self._training_span.end(stopped=True),
             on_abandoned=partial(self._count_late, "abandoned"),
             on_clipped=lambda count: loop.metrics.add("flobc_clipped_values_total", count),
         )
@@ -575,6 +590,10 @@ class HostedTrainer:
             self._participation.on_useless_training()
         elif self._node.has_spent_budget:
             self._participation.on_spent_budget()
+
+    def stop_training(self) -> None:
+        """Stop the running training after its current step, if there is one."""
+        self._node.stop_training()
 
     def on_block(self, state: ChainState) -> None:
         """Check whether the trainer takes part in the chain. Cancel and delete updates that are too old."""
@@ -659,7 +678,7 @@ class HostedTrainer:
     @contextlib.contextmanager
     def _trace_training(self, duty: Train) -> Iterator[None]:
         """Start the trace of an update, and run the ``with`` block within it."""
-        self._training_span.end(error="given up")  # this has no effect if the last training was published
+        self._training_span.end(error="given up")  # this has no effect if the last training was published or stopped
         self._training_span = self._loop.tracer.start("train", base_height=duty.base_height, k=duty.k)
         with within(self._training_span.trace):
             yield

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from functools import partial
 from math import inf
 from typing import NamedTuple
 
@@ -13,6 +14,7 @@ from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import UsageError
 from flobc.host.process_memory import FLOAT32_BYTES, collecting_rarely
 from flobc.learning.frameworks.pytorch.device import set_device
+from flobc.learning.frameworks.thread_limits import count_training_threads, prepare_training_thread
 from flobc.learning.privacy.accountant import count_affordable
 from flobc.learning.privacy.dp_sgd import require_gradients
 from flobc.learning.task_api.calls import assign_node, describe_missing_feedback, is_stateful, prefers_many
@@ -22,6 +24,7 @@ from flobc.learning.tasks.registry import get_agreed_task
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.trainer import TrainerContext, TrainerSpec
+from flobc.numerics.thread_pool import available_cores
 from flobc.ports.stores import ModelStore
 from flobc.ports.telemetry import Meter
 from flobc.preparation.data_shards import build_training_shards
@@ -31,6 +34,7 @@ from flobc.protocol.messages import Join
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import TrainerSettings
 from flobc.runtime.study_guard import ServiceChain
+from flobc.text.formatting import show_count
 
 logger = logging.getLogger(__name__)
 
@@ -179,6 +183,16 @@ def build_trainer_context(engine: LearningEngine, settings: TrainerSettings) -> 
         max_updates=count_affordable(privacy, budget),
         states=FileLocalStates(states_directory) if is_stateful(engine.task) else None,
     )
+
+
+def add_training_threads(loop: EventLoop, num_trainers: int) -> None:
+    """Give the trainings their own threads: one for each trainer, but at most one for each core.
+
+    Each such thread builds its own module, so a process with one trainer holds one.
+    """
+    threads = count_training_threads(num_trainers)
+    loop.add_workers("train", min(num_trainers, available_cores()), partial(prepare_training_thread, threads))
+    logger.info("a training uses %s", show_count(threads, "thread"))
 
 
 def build_batching(engine: LearningEngine, specs: Sequence[TrainerSpec], loop: EventLoop) -> BatchedTraining | None:

@@ -108,6 +108,21 @@ def test_a_pod_with_a_gpu_uses_it(resource: str, device: str | None) -> None:
     assert "FLOBC_DEVICE" not in get_environment(get_pod(items, "r1-flobc-validator"))
 
 
+@pytest.mark.parametrize(
+    ("trainers", "expected"),
+    [
+        ({}, {"valueFrom": {"resourceFieldRef": {"resource": "requests.cpu"}}}),
+        ({"resources": {"limits": {"cpu": 4}}}, {"valueFrom": {"resourceFieldRef": {"resource": "limits.cpu"}}}),
+        ({"resources": {"limits": {"cpu": 4}}, "perPod": 4}, {"value": "1"}),
+        ({"extraEnv": [{"name": "OMP_NUM_THREADS", "value": "3"}]}, {"value": "3"}),
+    ],
+)
+def test_a_trainer_gets_a_thread_for_each_core_of_its_pod(trainers: dict, expected: dict) -> None:
+    (container,) = get_pod(render({"trainers": trainers}), "r1-flobc-trainer")["containers"]
+    entries = [entry for entry in container["env"] if entry["name"] == "OMP_NUM_THREADS"]
+    assert entries == [{"name": "OMP_NUM_THREADS", **expected}]
+
+
 def test_a_device_that_an_operator_names_counts() -> None:
     """And is there once, because Helm 4 refuses a variable that is there twice."""
     own = {"resources": {"limits": {"nvidia.com/gpu": 1}}, "extraEnv": [{"name": "FLOBC_DEVICE", "value": "auto"}]}

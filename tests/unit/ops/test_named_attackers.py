@@ -16,7 +16,8 @@ from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.main import main
 from flobc.config.parameters import read_values
-from flobc.node.local_update import TrainedUpdate
+from flobc.learning.task_api.stopping import StopSignal
+from flobc.node.local_update import TrainedUpdate, Training
 from flobc.node.trainer import TrainerSpec, UpdateMaker
 from flobc.ops import experimental_trainer
 from flobc.ops.local import system
@@ -64,8 +65,12 @@ def test_slow_trainers_and_the_explorer_agree(tmp_path: Path, monkeypatch) -> No
     waits_s = []
     monkeypatch.setattr(experimental_trainer, "time", SimpleNamespace(monotonic=lambda: 105.0))
     for each in wrap_trainers(trainer, monkeypatch, waits_s.append):
-        assert each.maker.make(None, None, None, TrainedUpdate(None, "update", period_s=(100.0, 104.0))) == "update"
-    assert waits_s == [5.0], "2.5 times the 4 s, of which 5 s have passed"
+        training = Training(b"", None, each.shard, None, seed=0, stop=StopSignal())
+        trained = TrainedUpdate(None, "update", period_s=(100.0, 104.0))
+        assert each.maker.make(None, training, None, trained) == "update"
+        training.stop.set()
+        each.maker.make(None, training, None, trained)  # waits no longer
+    assert sum(waits_s) == pytest.approx(5.0), "2.5 times the 4 s, of which 5 s have passed"
 
     described = {"trainer-0": "zero", "trainer-1": "2.5 times slower", "trainer-2": "4 times slower"}
     assert json.loads(explorer["FLOBC_EXPERIMENT"]) == described

@@ -85,9 +85,18 @@ def test_a_used_base_gets_no_more_updates() -> None:
 def test_work_is_of_use_while_its_base_is_open(scheme: str, base: int, last_used: int, *, expected: bool) -> None:
     """ROUND-3, SYNC-11."""
     state = build_state(scheme, 4, last_used=last_used, max_staleness=2)
-    assert rules.is_of_use(build_role(), state, base) is expected
+    assert rules.is_of_use(build_role(), state, Train(base, b"", 0)) is expected
+
+
+def test_a_further_training_ends_with_the_next_block_even_if_its_base_is_open() -> None:
+    """ROUND-31."""
+    assert rules.is_of_use(build_role(), build_state("bap", 2), Train(2, b"", 1))
+    assert rules.is_of_use(build_role(), build_state("bap", 3), Train(2, b"", 0))
+    assert not rules.is_of_use(build_role(), build_state("bap", 3), Train(2, b"", 1))
 
 
 def test_a_stranger_has_nothing_of_use() -> None:
     """ROUND-1."""
-    assert not rules.is_of_use(rules.TrainerRole(identity("trainer", 99).public_key), build_state("bap", 2), 2)
+    assert not rules.is_of_use(
+        rules.TrainerRole(identity("trainer", 99).public_key), build_state("bap", 2), Train(2, b"", 0)
+    )

@@ -15,6 +15,7 @@ from unittest import mock
 
 import pytest
 
+from flobc import should_stop
 from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.errors import RemoteProtocolError, UsageError
@@ -94,6 +95,36 @@ def test_rounds_begin_no_sooner_than_the_minimum_interval(simulation: ServiceSim
     simulation.wait_for_height(3)
     assert time.monotonic() - start_s >= 2
     assert read_metrics(simulation)["flobc_min_interval_seconds"] == 1
+
+
+@pytest.mark.parametrize("simulation", [("ssp", ENDLESS_MS)], indirect=True)
+def test_a_block_stops_the_further_training_before_the_next_one_starts(
+    simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """ROUND-31: here a further training has no end of its own, so the chain would otherwise have only one block."""
+    train = simulation.task.train
+    shard = simulation.trainer_shards[0]
+    events: list[tuple[int, str]] = []
+
+    def train_until_stopped(vector, examples, settings, seed):
+        if examples is shard:
+            is_further = (settings.round, "start") in events
+            events.append((settings.round, "start"))
+            if is_further:
+                wait_until(lambda: should_stop(1), "the stop")
+            events.append((settings.round, "end"))
+        return train(vector, examples, settings, seed)
+
+    monkeypatch.setattr(simulation.task, "train", train_until_stopped)
+    for index in TRAINERS:
+        simulation.start_trainer(index)
+    simulation.wait_for_height(3)
+
+    names = [name for _, name in list(events)]
+    assert len(names) > 6
+    assert set(names[::2]) == {"start"}
+    assert set(names[1::2]) == {"end"}
+    require_no_conflict(simulation)
 
 
 def read_metrics(simulation: ServiceSimulation) -> dict[str, float]:

@@ -24,6 +24,7 @@ from flobc.learning.frameworks.pytorch.nested_labels import (
     unwrap_labels,
 )
 from flobc.learning.task_api.lazy_array import LazyArray
+from flobc.learning.task_api.stopping import should_stop
 from flobc.learning.task_api.task import Examples, Indices, TrainSettings, describe_features, list_arrays
 from flobc.text.warning_once import warn_once
 
@@ -188,20 +189,27 @@ class Batches:
     """The batches of one training, as pairs of inputs and labels. Each pass over them has a new random order.
 
     It is used like a ``DataLoader``. The first pass has as many batches as ``epochs`` or ``steps`` say, and so has
-    each further one.
+    each further one. If the training is stopped, the pass ends early, and each further pass has one batch.
+
+    Attributes:
+        steps: How many batches a loop has taken from all passes.
     """
 
     def __init__(self, batch: BatchSource, settings: TrainSettings, seed: int) -> None:
         self._batch = batch
         self._settings = settings
         self._generator = build_generator(seed)
+        self.steps = 0
 
     def __len__(self) -> int:
         return count_steps(len(self._batch), self._settings)
 
     def __iter__(self) -> Iterator[tuple[Inputs, Any]]:
         for part in self.select():
+            self.steps += 1
             yield part.inputs, part.get_own_labels()
+            if should_stop(self.steps):
+                return
 
     def select(self) -> Iterator[Batch]:
         """Yield the same batches as objects."""

@@ -111,6 +111,7 @@ from flobc.learning.task_api.calls import is_replaced
 from flobc.learning.task_api.capabilities import Outcomes
 from flobc.learning.task_api.model_files import list_model_files
 from flobc.learning.task_api.shuffled_labels import compare_with_shuffled_labels
+from flobc.learning.task_api.stopping import should_stop
 from flobc.learning.task_api.task import (
     DatasetExamples,
     DataSource,
@@ -369,7 +370,8 @@ class TorchTask:
 
             with self._lock:  # no other thread may draw random numbers or change shared tensors during the check
                 result = self._train_and_check(train, vector, examples)
-                self._num_checked_steps = max(num_steps, self._num_checked_steps)
+                if not should_stop(result.steps):
+                    self._num_checked_steps = max(num_steps, self._num_checked_steps)
                 return result
 
     def _train(
@@ -395,10 +397,13 @@ class TorchTask:
         replica.module.train()
         with replica.seeded(_choose_noise_seed(seed), draws_random_numbers), mixing_seeds(seed), dropout_seeding:
             arranged_batches = self._arrange(replica, batches.select(), len(examples) // settings.batch_size)
-            loss = LocalTraining(replica, self._objective, settings, only).run(arranged_batches)
+            training = LocalTraining(replica, self._objective, settings, only)
+            loss = training.run(arranged_batches)
+        steps = training.steps
+        del training  # free the optimizer's memory before the model is copied
 
         warn_if_no_loss(loss, settings)
-        return TrainResult(replica.read(), len(examples), loss)  # after the optimizer has freed its memory
+        return TrainResult(replica.read(), len(examples), loss, steps)
 
     def _train_custom(
         self, loop: TrainModel, vector: Vector, examples: Examples, settings: TrainSettings, seed: int
@@ -406,11 +411,18 @@ class TorchTask:
         """Train with the user's own ``loop``."""
         replica = self._replica(vector, examples, seed)
         source = self._open(examples, replica.flat.device, replica.dtype, seed)
+        batches = Batches(source, settings, get_public_seed(seed))
 
         replica.module.train()
         with replica.seeded(_choose_noise_seed(seed), draws=True), mixing_seeds(seed):
-            run_loop(loop, replica, Batches(source, settings, get_public_seed(seed)), settings)
-        return TrainResult(replica.read(), len(examples), math.nan)
+            try:
+                run_loop(loop, replica, batches, settings)
+            except StopIteration:  # the loop has called ``next`` after a stop had ended the batches
+                if not should_stop(batches.steps):
+                    raise
+                # Its progress is dropped, because its last lines have not run. They may add noise, for example.
+                return TrainResult(vector, len(examples), math.nan, batches.steps)
+        return TrainResult(replica.read(), len(examples), math.nan, batches.steps)
 
     def _train_and_check(self, train: Callable[[], TrainResult], vector: Vector, examples: Examples) -> TrainResult:
         """Return the result of ``train``, and check for behaviour that the trial step has not shown.
@@ -428,7 +440,7 @@ class TorchTask:
             result = train()
 
         validate_frozen_unchanged(self.name, self._replica(vector, examples, seed=0))
-        if self.train_model:
+        if self.train_model and not should_stop(result.steps):  # the first steps may only accumulate gradients
             validate_loop_trained(self.name, vector, result.vector)
         return result
 

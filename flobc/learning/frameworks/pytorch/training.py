@@ -26,6 +26,7 @@ from flobc.learning.frameworks.pytorch.nested_labels import Labels
 from flobc.learning.frameworks.pytorch.objectives import Objective
 from flobc.learning.frameworks.pytorch.predictions import count_correct
 from flobc.learning.frameworks.pytorch.single_examples import Answered, join_single_examples
+from flobc.learning.task_api.stopping import should_stop
 from flobc.learning.task_api.task import TrainSettings
 from flobc.learning.task_api.train_settings import OWN_OPTIMIZER
 
@@ -160,6 +161,9 @@ class LocalTraining:
         objective: The loss.
         settings: The optimizer, and what is added to the gradient or limits it.
         only: The coordinates that change. The default is all weights.
+
+    Attributes:
+        steps: How many steps it has taken.
     """
 
     def __init__(
@@ -177,6 +181,7 @@ class LocalTraining:
 
         self._loss_sum = torch.zeros((), dtype=torch.float64, device=replica.flat.device)
         self._num_examples = 0
+        self.steps = 0
 
         # Torch's optimizers skip weights that got no gradient, so these weights must be tracked. Plain SGD needs no
         # tracking, because a gradient of 0 changes nothing. Nor does FedProx, whose term gives every weight a gradient.
@@ -186,7 +191,7 @@ class LocalTraining:
         self._weights_with_gradient: set[Tensor] = set()
 
     def run(self, batches: Iterable[Batch]) -> float:
-        """Take one step for each batch, and return the mean loss of their examples."""
+        """Take one step for each batch until the training is stopped, and return the mean loss of their examples."""
         with ExitStack() as hooks:
             # A hook notes which weights get a gradient. Their ``grad`` cannot show it: as a view of the flat gradient,
             # it is never None.
@@ -196,6 +201,9 @@ class LocalTraining:
 
             for batch in batches:
                 self._step(batch)
+                self.steps += 1
+                if should_stop(self.steps):
+                    break
         return self._loss_sum.item() / self._num_examples
 
     def _step(self, batch: Batch) -> None:

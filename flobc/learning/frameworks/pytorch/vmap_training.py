@@ -28,6 +28,7 @@ from flobc.learning.frameworks.pytorch.nested_labels import require_tensor
 from flobc.learning.frameworks.pytorch.objectives import Objective, compute_stack_losses, fits_stack
 from flobc.learning.frameworks.pytorch.predictions import count_correct
 from flobc.learning.frameworks.pytorch.training import Optimizer, build_optimizer
+from flobc.learning.task_api.stopping import should_stop
 from flobc.learning.task_api.task import Evaluation, Examples, ModelInfo, TrainResult, TrainSettings, Vector
 
 UNFIT = (RuntimeError, ValueError, TypeError, IndexError)
@@ -100,20 +101,23 @@ class BatchedModel:
 
         try:
             if is_linear_sgd:
-                losses = self._run_linear_sgd(stack, ordered_shards, loss, settings.learning_rate).tolist()
+                losses, steps = self._run_linear_sgd(stack, ordered_shards, loss, settings.learning_rate)
             else:
-                losses = BatchedRun(self, loss, stack, settings).run(ordered_shards).tolist()
+                losses, steps = BatchedRun(self, loss, stack, settings).run(ordered_shards)
         except UNFIT:
             return None
 
         trained_vectors = stack.cpu().numpy()
         results = {}
         for row, index in enumerate(order):
-            results[index] = TrainResult(trained_vectors[row].copy(), len(examples[index]), losses[row])
+            own_steps = min(steps, len(shards[index].lengths))
+            results[index] = TrainResult(trained_vectors[row].copy(), len(examples[index]), losses[row], own_steps)
         return [results[index] for index in range(len(order))]
 
-    def _run_linear_sgd(self, stack: Tensor, shards: Sequence[Shard], loss: Loss, rate: float) -> Tensor:
-        """Train each row of a stack of perceptrons in place with plain SGD, and return the mean losses: (M,).
+    def _run_linear_sgd(
+        self, stack: Tensor, shards: Sequence[Shard], loss: Loss, rate: float
+    ) -> tuple[list[float], int]:
+        """Train each row of a stack of perceptrons in place with plain SGD.
 
         The result is that of ``BatchedRun.run``, but no stack of gradients is needed.
         """
@@ -137,7 +141,9 @@ class BatchedModel:
                     for name, trained_copy in selected_weights.items():
                         weights[name][row_index] = trained_copy
                 loss_sums[row_index] += losses.double() * labels.shape[1]
-        return loss_sums / torch.from_numpy(pool.seen).to(loss_sums)
+            if should_stop(step + 1):
+                break
+        return (loss_sums / torch.from_numpy(pool.seen).to(loss_sums)).tolist(), step + 1
 
     def is_perceptron(self, examples: Examples, loss: Loss) -> bool:
         """Return whether all weights serve only in linear layers, as ``LinearSgd`` requires."""
@@ -308,8 +314,12 @@ class BatchedRun:
         self._initial_stack = stack.clone() if settings.proximal_mu else None
         self._losses = torch.zeros(len(stack), dtype=torch.float64, device=stack.device)
 
-    def run(self, shards: Sequence[Shard]) -> Tensor:
-        """Train each row in place on its shard and return the mean losses: (M,). The longest shard must come first."""
+    def run(self, shards: Sequence[Shard]) -> tuple[list[float], int]:
+        """Train each row in place on its shard, until the training is stopped. The longest shard must come first.
+
+        Returns:
+            The M mean losses, and how many steps the first row has taken.
+        """
         optimizers = list(self._build_optimizers(shards))
         pool = _Pool(shards)
         for step in range(len(shards[0].lengths)):
@@ -324,7 +334,9 @@ class BatchedRun:
                 for num_steps, optimizer in optimizers:
                     if num_steps > step:
                         optimizer.step()
-        return self._losses / torch.from_numpy(pool.seen).to(self._losses)
+            if should_stop(step + 1):
+                break
+        return (self._losses / torch.from_numpy(pool.seen).to(self._losses)).tolist(), step + 1
 
     def _build_optimizers(self, shards: Sequence[Shard]) -> Iterator[tuple[int, Optimizer]]:
         """Yield a number of steps and an optimizer for each run of neighbouring rows with that number of steps."""

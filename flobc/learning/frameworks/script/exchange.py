@@ -1,8 +1,9 @@
 """Pauses a script's loop between rounds, and serves its node meanwhile. All ranks run this code together.
 
 Theory of operation: the script keeps its own loop, and calls the exchange after each optimizer step. When a round
-has its steps, that call writes the weights for the node and does not return. It serves the node's requests to evaluate
-or save a model, until a request to train arrives. Then it returns with that request's weights in the script's module.
+has its steps, or the node stops the training, that call writes the weights for the node and does not return. It serves
+the node's requests to evaluate or save a model, until a request to train arrives. Then it returns with that request's
+weights in the script's module.
 """
 
 from __future__ import annotations
@@ -33,11 +34,13 @@ from flobc.learning.frameworks.script.export import Export
 from flobc.learning.frameworks.script.label_maps import read_classes
 from flobc.learning.frameworks.script.messages import (
     EXPORT,
+    STOP,
     VECTOR,
     Description,
     Reply,
     Request,
     choose_pause_s,
+    is_present,
     receive,
 )
 from flobc.learning.frameworks.script.optimizers import Stages, forget_moments, iterate_weights
@@ -247,13 +250,17 @@ class Exchange:
             float(group.get("lr") or 0) for optimizer in self._counted_optimizers for group in optimizer.param_groups
         )
         self._rates.append(max(rates, default=self._loop.get_learning_rate()))
-        if len(self._rates) < self._training.steps:
+        if len(self._rates) < self._training.steps and not self._is_stopped():
             return
 
         while self._unchecked_optimizers:
             validate_no_copy(self._unchecked_optimizers.pop())
         self._weights.store(self._folder / VECTOR, is_trained=True)
-        self._serve(Reply(learning_rate=float(np.mean(self._rates))))
+        self._serve(Reply(steps=len(self._rates), learning_rate=float(np.mean(self._rates))))
+
+    def _is_stopped(self) -> bool:
+        """Return whether the node has stopped this training. All ranks get the same answer in the same step."""
+        return self._ranks.share(self._ranks.is_first and is_present(self._folder / STOP))
 
     def _digest_shared(self, loop: Loop) -> dict[str, bytes]:
         """Return the digests of the values that all sites must share, by name, except those in ``loop.varying``.

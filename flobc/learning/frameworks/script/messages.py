@@ -20,6 +20,8 @@ LOCK = "lock"
 """The node holds a lock on this file as long as it needs the script."""
 VECTOR = "vector"
 """The model in float32. A training overwrites it with its result."""
+STOP = "stop"
+"""While this file exists, a training ends after its current step."""
 EXPORT = "export"
 MODEL_FILE = "model.safetensors"
 
@@ -81,12 +83,14 @@ class Reply(Message):
     """The end of a request.
 
     Attributes:
+        steps: After a training: how many steps it has taken.
         learning_rate: After a training: the mean rate of its steps.
         has_run_copy: After an evaluation: whether it has called a copy of the model.
         figures: After an evaluation: its metrics by name, with ``loss``.
         examples: After an evaluation: the number of its examples.
     """
 
+    steps: int = 0
     learning_rate: float = 0
     has_run_copy: bool = False
     figures: dict[str, float] = {}
@@ -96,11 +100,15 @@ class Reply(Message):
 M = TypeVar("M", bound=Message)
 
 
+def is_present(path: Path) -> bool:
+    """Return whether a file exists. This lists its folder, because network file systems cache missing names."""
+    return path in path.parent.iterdir()
+
+
 def receive(kind: type[M], folder: Path) -> M | None:
     """Return and remove the message of this kind, or return None if there is none."""
     path = folder / kind.__name__
-    # A listing, because a network file system remembers for some time that a name was missing.
-    if path not in folder.iterdir():
+    if not is_present(path):
         return None
 
     message = kind.model_validate_json(path.read_bytes())

@@ -26,7 +26,8 @@ import psutil
 from flobc.errors import DataError, UsageError
 from flobc.learning.frameworks.script import entry
 from flobc.learning.frameworks.script.fork_server import Fork, ForkServer
-from flobc.learning.frameworks.script.messages import LOCK, VECTOR, M, Reply, Request, choose_pause_s, receive
+from flobc.learning.frameworks.script.messages import LOCK, STOP, VECTOR, M, Reply, Request, choose_pause_s, receive
+from flobc.learning.task_api.stopping import get_max_steps, should_stop
 from flobc.learning.task_api.task import Vector
 
 _KEPT_LINES = 2000
@@ -151,9 +152,12 @@ class ScriptProcess:
     def ask(self, request: Request, vector: Vector) -> Reply:
         """Hand a request and its model, of shape (D,), to the script, and wait for its reply.
 
+        If the calling thread's training is stopped meanwhile, the script replies after its current step.
+
         Raises:
             DataError: The script has ended, as for :meth:`wait_for`.
         """
+        (self.folder / STOP).unlink(missing_ok=True)
         vector.tofile(self.folder / VECTOR)
         request.send(self.folder)
 
@@ -167,7 +171,8 @@ class ScriptProcess:
 
         started_s = time.monotonic()
         reply = self.wait_for(Reply, limit_s)
-        self._slowest_s[request.action] = max(slowest_s or 0, time.monotonic() - started_s)
+        if not should_stop(reply.steps):  # a stopped training is no measure
+            self._slowest_s[request.action] = max(slowest_s or 0, time.monotonic() - started_s)
         return reply
 
     def read_vector(self) -> Vector:
@@ -188,6 +193,8 @@ class ScriptProcess:
                 if (message := receive(kind, self.folder)) is not None:
                     self.delay = ""
                     return message
+                if get_max_steps() == 0:
+                    (self.folder / STOP).touch()
 
             silent_s = time.monotonic() - max(started_s, self._output.newest_s)
             if silent_s > limit_s:

@@ -46,6 +46,7 @@ from flobc.learning.task_api.capabilities import Suggestions
 from flobc.learning.task_api.model_constants import SAME_CLOCK, describe_disagreement, describe_other_clock
 from flobc.learning.task_api.model_files import describe_other_file, find_other_file
 from flobc.learning.task_api.model_spec import build_model_spec, list_without_constants
+from flobc.learning.task_api.stopping import get_max_steps, should_stop
 from flobc.learning.task_api.task import DataSource, Evaluation, Examples, ModelInfo, Splits, TrainResult, Vector
 from flobc.learning.task_api.train_settings import OWN_OPTIMIZER, TrainSettings, list_train_settings
 from flobc.learning.user_code.importing import collect, read_source
@@ -408,22 +409,24 @@ class ScriptTask:
             # the script's schedule.
             if not node.is_finished and settings.round >= node.newest_round:
                 try:
-                    return TrainResult(self._train_round(node, vector, settings.steps), node.examples, math.nan)
+                    return self._train_round(node, vector, settings.steps)
                 except LoopFinishedError:
                     self._note_finish(node, settings)
         raise NotFoundError(f"{self._name_node(node)} has no update for round {settings.round}.")
 
-    def _train_round(self, node: _Node, vector: Vector, steps: int) -> Vector:
-        """Let a trainer's script take a round's steps from ``vector``, and return the trained model.
+    def _train_round(self, node: _Node, vector: Vector, steps: int) -> TrainResult:
+        """Let a trainer's script take a round's steps from ``vector``, or fewer if the training is stopped.
 
         If the weights are then not finite, the script repeats the round once with a reset optimizer.
         """
         round_number = node.newest_round
-        trained_vector, learning_rate = self._take_steps(node, Request(action="train", steps=steps), vector)
-        node.rate = (round_number, learning_rate)
-        self._compare_rates(round_number)
+        steps = min(steps, max(1, get_max_steps()))
+        trained_vector, reply = self._take_steps(node, Request(action="train", steps=steps), vector)
+        if not should_stop(reply.steps):
+            node.rate = (round_number, reply.learning_rate)
+            self._compare_rates(round_number)
         if np.isfinite(trained_vector).all():
-            return trained_vector
+            return TrainResult(trained_vector, node.examples, math.nan, reply.steps)
 
         logger.warning(
             "In round %d, a step of %s gave weights that are not finite (NaN or infinity). It repeats the round with "
@@ -431,7 +434,8 @@ class ScriptTask:
             round_number,
             self._name_node(node),
         )
-        return self._take_steps(node, Request(action="recover", steps=steps), vector)[0]
+        trained_vector, reply = self._take_steps(node, Request(action="recover", steps=steps), vector)
+        return TrainResult(trained_vector, node.examples, math.nan, reply.steps)
 
     def _train_reference(self, node: _Node, vector: Vector, steps: int) -> Vector:
         """Let a validator's script take ``steps`` from ``vector``, and return the trained model.
@@ -454,10 +458,10 @@ class ScriptTask:
             f"{self._name_node(node)} ends before it has taken {steps} steps; let it resume from no checkpoint."
         )
 
-    def _take_steps(self, node: _Node, request: Request, vector: Vector) -> tuple[Vector, float]:
+    def _take_steps(self, node: _Node, request: Request, vector: Vector) -> tuple[Vector, Reply]:
         with self._requesting(node, request, vector) as (process, reply):
-            node.steps += request.steps
-            return process.read_vector(), reply.learning_rate
+            node.steps += reply.steps
+            return process.read_vector(), reply
 
     def _note_finish(self, node: _Node, settings: TrainSettings) -> None:
         """Mark a trainer whose loop has ended as finished, and warn that it sends no more updates.
