@@ -83,6 +83,9 @@ genesis:
   create: true
   # The ConfigMap with the entry `genesis`, and `common-examples.npz` if the chain has one, if `create` is false.
   existingConfigMap: ""
+  # Which of the release's chains runs. If one has ended, `flobc ops continue-chain` stores the next and raises this number.
+  # From 2 on, the names of the chain's ConfigMap and of the invitation's Secret end with it, as in NAME-chain-2.
+  generation: 1
   # Who may join as a trainer: invite (anyone with an invitation), allowlist (founders only) or open (anyone).
   admission: invite
   # The number of trainers in the genesis; null means all trainers of the install. Later trainers begin on probation.

@@ -12,7 +12,7 @@ from flobc.config.value_types import text
 from flobc.errors import UsageError
 
 if TYPE_CHECKING:
-    from flobc.adapters.kubernetes import Release
+    from flobc.adapters.kubernetes import HelmRelease, Release
 
 
 @dataclass(frozen=True)
@@ -36,6 +36,13 @@ class ReleaseLocation:
         assert self.name is not None
         cluster = connect(self.kubeconfig, self.context)
         return Release(cluster, self.namespace or cluster.namespace, self.name)
+
+    def build_helm(self, chart: str, timeout_s: float) -> HelmRelease:
+        """Return the release for ``helm upgrade`` with this chart, which may take ``timeout_s``."""
+        from flobc.adapters.kubernetes import HelmRelease  # noqa: PLC0415 - optional package
+
+        release = self.deployed
+        return HelmRelease(chart, release.name, release.namespace, timeout_s, self.kubeconfig, self.context)
 
     @property
     def is_site(self) -> bool:

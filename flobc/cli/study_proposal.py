@@ -40,7 +40,7 @@ from flobc.studies.rules.board import MAX_OPEN_PROPOSALS
 from flobc.studies.rules.masked_sums import list_variations
 from flobc.studies.site.audit_log import describe_proposal
 from flobc.studies.site.directory import MODEL
-from flobc.studies.site.earlier_model import Origin, load_origin
+from flobc.studies.site.earlier_model import Origin, export_last_model, load_origin
 from flobc.studies.site.overview import Overview, StudyView
 from flobc.studies.site.proposal_disclosure import Sample, find_sample, require_other_data
 from flobc.studies.site.proposing import Terms, build_proposal, build_series, preview_figures
@@ -259,7 +259,11 @@ def propose(
         # The sample shows which kind of data the task reads. With --start-from, the earlier model decides that.
         sample_path = None if own_data.start_from else sample.path
         study_task = task or describe_task(own_data, terms.dataset, own_data.model or "", sample_path)
-        origin = None if own_data.start_from is None else _find_origin(client, overview, own_data.start_from)
+        origin = None
+        if own_data.start_from is not None:
+            origin = _find_origin(client, overview, own_data.start_from, location.root)
+        if origin is not None and not origin.is_delivered:
+            console.warn("No study has delivered the earlier model, so every steward must decide about this one.")
 
         version = overview.federation.newest
         if leave_one_site_out:
@@ -346,17 +350,28 @@ def _require_room(overview: Overview, name: str, proposals: list[Proposal]) -> N
         raise UsageError(f"{overview.name} would have more than {MAX_OPEN_PROPOSALS} open proposals; stop some.")
 
 
-def _find_origin(client: SiteClient, overview: Overview, start_from: Path) -> Origin:
-    """Return the model that ``--start-from`` names: the one at this path, or else that of the study with this name."""
+def _find_origin(client: SiteClient, overview: Overview, start_from: Path, root: Path | None) -> Origin:
+    """Return the model that ``--start-from`` names: the one at this path, or else that of the study with this name.
+
+    Of a study whose chain stands still, it is the last certified model. This needs the site's directory ``root``.
+    """
+    federation_id = overview.federation.id
     if start_from.exists():
-        return load_origin(start_from / MODEL if is_study_folder(start_from) else start_from, overview.federation.id)
+        origin = load_origin(start_from / MODEL if is_study_folder(start_from) else start_from, federation_id)
+        trained_in = overview.find_study(origin.study.proposal.name) if origin.study else None
+        return dataclasses.replace(origin, is_delivered=trained_in is None or trained_in.model == origin.digest)
 
     view = find_study(overview, start_from.name)
+    if not view.files and view.stage == "running" and view.progress is not None and view.progress.is_stalled:
+        if root is None:
+            raise UsageError(f"A site's release cannot export the last model of {view.name}; use a site with --dir.")
+        return dataclasses.replace(load_origin(export_last_model(root, view), federation_id), is_delivered=False)
+
     if not view.files:
         raise UsageError(f"{overview.name} has no model of {view.name}; propose this at a site that has finished it.")
     with tempfile.TemporaryDirectory() as folder:
         copy_results(client, view, Path(folder))
-        return load_origin(Path(folder, MODEL), overview.federation.id)
+        return load_origin(Path(folder, MODEL), federation_id)
 
 
 def _print_dry_run(overview: Overview, proposals: list[Proposal], sample: Sample, console: Console) -> None:

@@ -32,6 +32,8 @@ ReadAgain = Callable[[Reading, int, Callable[[Reading | None], None]], None]
 
 The result is None if the first of these records were deleted as old.
 """
+ENDED = "the chain has ended for good"
+"""How the sentence about final split seals begins."""
 
 
 class LogMonitor:
@@ -197,8 +199,7 @@ def describe_split_seals(split: SplitSeals) -> str:
     advice = "continue from its last certified model as a new chain (`flobc docs reconfiguration`)"
     if split.is_final:
         return (
-            f"the chain has ended for good at block {split.height - 1}. {cause} ({counts} seals, but {split.quorum} "
-            f"must agree); {advice}."
+            f"{ENDED} at block {split.height - 1}. {cause} ({counts} seals, but {split.quorum} must agree); {advice}."
         )
     return (
         f"the chain cannot continue on this log. {cause}, so this log's block cannot get {split.quorum} seals; move "

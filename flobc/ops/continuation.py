@@ -29,6 +29,7 @@ from flobc.protocol.consensus.state import CoreState, decode_state
 from flobc.protocol.encoding import encode, tagged
 from flobc.protocol.genesis import Genesis, validate_genesis
 from flobc.protocol.names import is_valid_name
+from flobc.study_proof.stored_study import find_study
 
 
 @dataclass(frozen=True)
@@ -56,11 +57,10 @@ def build_continuation(reader: ChainReader) -> Continuation:
         FlobcError: If the block is not certified, or its model or state is missing.
     """
     old_genesis = reader.genesis
-    if reader.study_proof is not None:
-        raise UsageError(
-            "A study's chain needs the consent of its sites. Export its model with flobc model export --out FOLDER, "
-            "and propose a new study with --start-from FOLDER."
-        )
+    if (study := find_study(reader)) is not None:
+        proposal = study.proposed.proposal
+        command = describe_study_continuation(proposal.name, proposal.dataset, proposal.rounds, reader.height)
+        raise UsageError(f"A study continues only with the consent of its sites; in a site's directory, run: {command}")
 
     header, core = _read_head(reader)
     configuration = reader.find_configuration()
@@ -102,6 +102,19 @@ def _read_head(reader: ChainReader) -> tuple[Header, CoreState]:
     return block.header, core
 
 
+def count_remaining_rounds(rounds: int, height: int) -> int:
+    """Return the rounds of a chain that continues one of ``rounds`` from this height. 0 means that it never ends."""
+    return max(1, rounds - height) if rounds else 0
+
+
+def describe_study_continuation(name: str, dataset: str, rounds: int, height: int) -> str:
+    """Return the command that proposes to train a study's remaining rounds, from the model of block ``height``."""
+    return (
+        f"flobc study propose {name}-2 --start-from {name} --dataset {dataset} "
+        f"--rounds {count_remaining_rounds(rounds, height)} --purpose 'Continue {name}'"
+    )
+
+
 def write_continuation(root: Path, continuation: Continuation) -> None:
     """Write the genesis and the first model to a directory, as ``flobc ops genesis`` does."""
     (root / "initial").mkdir(parents=True, exist_ok=True)
@@ -127,5 +140,5 @@ def copy_system(old_root: Path, root: Path, height: int) -> None:
             (root / name).parent.mkdir(exist_ok=True)
             shutil.copy(old_root / name, root / name)  # with its mode, so that a key stays private
 
-    save_plan(root, replace(plan, rounds=max(1, plan.rounds - height) if plan.rounds else 0))
+    save_plan(root, replace(plan, rounds=count_remaining_rounds(plan.rounds, height)))
     mark_own(root)

@@ -1114,21 +1114,27 @@ metadata:
     app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 data: {enrol.sh: "# Usage: enrol.sh ROLE. Puts on a node's volume what its service needs: mounted ConfigMaps and Secrets are\
     \ links, and a\n# store takes no link for a file. A trainer whose key nobody stored makes its own, here, and joins by\
-    \ the invitation.\nset -eu\nrole=$1\ndata=${DATA:-/data} chain=${CHAIN:-/chain} keys=${KEYS:-/keys} invitation=${INVITATION:-/invitation}\n\
-    \nif [ -e \"$data/genesis\" ] && ! cmp -s \"$chain/genesis\" \"$data/genesis\"; then\n    echo \"The volume of $role-$FLOBC_INDEX\
-    \ belongs to another chain; delete its claim, or restore that chain's genesis.\" >&2\n    exit 1\nfi\nif [ \"$role\" =\
-    \ validator ] && [ ! -e \"$keys/validator-$FLOBC_INDEX\" ]; then\n    echo \"There is no key validator-$FLOBC_INDEX, so\
-    \ this pod waits; add validators with helm upgrade, not kubectl scale.\" >&2\n    until [ -e \"$keys/validator-$FLOBC_INDEX\"\
-    \ ]; do sleep 1; done\nfi\n\numask 077\nplace() { # FROM TO: whole or not at all\n    cp \"$1\" \"$2.new\"\n    mv \"\
-    $2.new\" \"$2\"\n}\n\nmkdir -p \"$data/keys\"\nset -- # the keys to create\nindex=$((FLOBC_INDEX * PER_POD))\nlast=$((index\
-    \ + PER_POD - 1))\nwhile [ \"$index\" -le \"$last\" ]; do\n    own=\"$data/keys/$role-$index\"\n    stored=\"$keys/$role${GROUP:+-$GROUP}-$index\"\
-    \ # a number may pass to a pod of another group, but its key must not\n    if [ -e \"$stored\" ]; then\n        place\
-    \ \"$stored\" \"$own\"\n    elif [ ! -e \"$own\" ]; then\n        set -- \"$@\" \"$own\"\n    fi\n    index=$((index +\
-    \ 1))\ndone\nif [ \"$#\" -gt 0 ]; then\n    python -m flobc.ops.k8s_jobs create-keys \"$@\"\nfi\nif [ -e \"$invitation/invitation\"\
+    \ the invitation.\nset -eu\nrole=$1\nvolume=${DATA:-/data} chain=${CHAIN:-/chain} keys=${KEYS:-/keys} invitation=${INVITATION:-/invitation}\n\
+    \n# The release's first chain has the top of the volume. Each that continues it has a folder, which its service mounts.\n\
+    folder() { # GENERATION\n    if [ \"$1\" -gt 1 ]; then echo \"$volume/chain-$1\"; else echo \"$volume\"; fi\n}\ngeneration=${GENERATION:-1}\n\
+    data=$(folder \"$generation\")\n\nif [ -e \"$data/genesis\" ] && ! cmp -s \"$chain/genesis\" \"$data/genesis\"; then\n\
+    \    echo \"The volume of $role-$FLOBC_INDEX belongs to another chain; delete its claim, or restore that chain's genesis.\"\
+    \ >&2\n    exit 1\nfi\nif [ \"$role\" = validator ] && [ ! -e \"$keys/validator-$FLOBC_INDEX\" ]; then\n    echo \"There\
+    \ is no key validator-$FLOBC_INDEX, so this pod waits; add validators with helm upgrade, not kubectl scale.\" >&2\n  \
+    \  until [ -e \"$keys/validator-$FLOBC_INDEX\" ]; do sleep 1; done\nfi\n\numask 077\nplace() { # FROM TO: whole or not\
+    \ at all\n    cp \"$1\" \"$2.new\"\n    mv \"$2.new\" \"$2\"\n}\n\nmkdir -p \"$volume/keys\" \"$data/keys\"\nset -- #\
+    \ the keys to create\nindex=$((FLOBC_INDEX * PER_POD))\nlast=$((index + PER_POD - 1))\nwhile [ \"$index\" -le \"$last\"\
+    \ ]; do\n    own=\"$volume/keys/$role-$index\"\n    stored=\"$keys/$role${GROUP:+-$GROUP}-$index\" # a number may pass\
+    \ to a pod of another group, but its key must not\n    if [ -e \"$stored\" ]; then\n        place \"$stored\" \"$own\"\
+    \n    elif [ ! -e \"$own\" ]; then\n        set -- \"$@\" \"$own\"\n    fi\n    index=$((index + 1))\ndone\nif [ \"$#\"\
+    \ -gt 0 ]; then\n    python -m flobc.ops.k8s_jobs create-keys \"$@\"\nfi\nif [ \"$generation\" -gt 1 ]; then\n    for\
+    \ own in \"$volume/keys/$role\"-*; do\n        place \"$own\" \"$data/keys/${own##*/}\"\n    done\nfi\nif [ -e \"$invitation/invitation\"\
     \ ]; then\n    place \"$invitation/invitation\" \"$data/invitation\"\nfi\nif [ \"$role\" = validator ]; then\n    mkdir\
-    \ -p \"$data/models\"\n    python -m flobc.ops.k8s_jobs build-first-model \"$chain/genesis\" \"$data/models\" \"$SEED\"\
-    \n    if [ -e \"$chain/common-examples.npz\" ]; then\n        place \"$chain/common-examples.npz\" \"$data/common-examples.npz\"\
-    \n    fi\nfi\nplace \"$chain/genesis\" \"$data/genesis\"\n"}
+    \ -p \"$data/models\"\n    if [ \"$generation\" -gt 1 ]; then\n        python -m flobc.ops.k8s_jobs copy-first-model \"\
+    $chain/genesis\" \"$data/models\" \"$(folder $((generation - 1)))/models\"\n    else\n        python -m flobc.ops.k8s_jobs\
+    \ build-first-model \"$chain/genesis\" \"$data/models\" \"$SEED\"\n    fi\n    if [ -e \"$chain/common-examples.npz\"\
+    \ ]; then\n        place \"$chain/common-examples.npz\" \"$data/common-examples.npz\"\n    fi\nfi\nplace \"$chain/genesis\"\
+    \ \"$data/genesis\"\n"}
 ---
 apiVersion: v1
 kind: Service

@@ -9,6 +9,8 @@ import base64
 import itertools
 import json
 import statistics
+import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import closing
@@ -19,10 +21,11 @@ import pytest
 
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.chain.readers.remote_ledgers import watch_ledgers
+from flobc.errors import TransientError
 from flobc.protocol.blocks import Closing, Header
 from tests.support.cluster.cluster import Cluster
 from tests.support.cluster.counting import PEERS, Counting
-from tests.support.cluster.release import LIGHT_TASK, PATIENCE_S, Release
+from tests.support.cluster.release import CHART, LIGHT_TASK, PATIENCE_S, Release
 
 NAMESPACE = "flobc-ratio"
 ORDINARY_ROUNDS = 3
@@ -72,6 +75,13 @@ def real_training(cluster: Cluster, tmp_path: Path) -> Iterator[Release]:
     """The other releases only pretend to train, so their task refuses a learning rate."""
     chain = {"task": "digits:softmax", "options": OPTIONS}
     yield from install(cluster, tmp_path, "learning", {**SMALL, "ratio": "1:1", "chain": chain})
+
+
+@pytest.fixture
+def with_newcomer(cluster: Cluster, tmp_path: Path) -> Iterator[Release]:
+    """The third trainer joins with a key that only its volume has."""
+    values = {**SMALL, "ratio": "3:2", "rounds": 10_000, "genesis": {"founders": 2}}
+    yield from install(cluster, tmp_path, "continued", values)
 
 
 def read_head(release: Release) -> Header:
@@ -233,3 +243,41 @@ def test_kubectl_scale_adds_no_validator(small: Release) -> None:
     small.scale("validator", 4)
     small.wait_for_blocks()
     assert len(read_head(small).validators) == 4
+
+
+def wait_for_chain(release: Release, chain: bytes, trainers: set[bytes]) -> None:
+    """Wait until only ledgers of this chain run, and it has a new block with updates of exactly these trainers."""
+    release.kubectl("rollout", "status", f"deployment/{release.name}-ledger", timeout_s=PATIENCE_S)
+    release.wait_for_blocks()
+
+    def has_all_trainers() -> bool:
+        try:
+            head = read_head(release)
+            return head.chain == chain and release.list_trainers(head.height) == trainers
+        except (TransientError, RuntimeError):  # an old ledger is stopping
+            return False
+
+    release.wait_until("a block with all trainers", has_all_trainers)
+
+
+def test_one_command_continues_the_chain_of_a_release(with_newcomer: Release, tmp_path: Path) -> None:
+    """CHAIN-56: the new chain has the same trainers and the last model. A rollback serves the old chain again."""
+    release = with_newcomer
+    trainers = release.list_trainers(watch_ordinary_rounds(release, 3).start - 1)
+    old_chain = read_head(release).chain
+
+    options = ["--release", release.release, "--namespace", release.namespace, "--chart", str(CHART), "--json"]
+    command = [sys.executable, "-m", "flobc.cli.main", "ops", "continue-chain", *options]
+    environment = release.cluster.build_environment(tmp_path)
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    answer = json.loads(done.stdout)
+
+    assert answer["chain"] != old_chain.hex()
+    wait_for_chain(release, bytes.fromhex(answer["chain"]), trainers)
+    release.verify()
+    first_model = release.ask(LedgerClient.get_genesis).initial_model
+
+    release.rollback(1)
+    wait_for_chain(release, old_chain, trainers)
+    assert release.ask(lambda client: client.get_block(answer["from_height"])).header.model == first_model

@@ -231,7 +231,10 @@ def serving_api() -> Iterator[KubeApi]:
             return self._reply(*api.patch_scale(path, body))
 
         def do_POST(self) -> None:
-            self._reply(*api.create_pod(json.loads(self.rfile.read(int(self.headers["Content-Length"])))))
+            body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            if urlsplit(self.path).path == f"{CORE}/configmaps":
+                return self._reply(201, api.config_maps.setdefault(body["metadata"]["name"], body))
+            return self._reply(*api.create_pod(body))
 
         def do_DELETE(self) -> None:
             self._reply(*api.delete_pod(urlsplit(self.path).path.rpartition("/")[2]))

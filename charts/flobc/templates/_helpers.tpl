@@ -176,9 +176,15 @@ replicas: {{ $live.spec.replicas }}
 {{- end -}}
 {{- end -}}
 
-{{/* Names of the objects with genesis, keys and invitation. */}}
+{{/* genesis.generation if the release's chain continues an earlier one, and otherwise nothing. */}}
+{{- define "flobc.laterGeneration" -}}
+{{- if gt (int .Values.genesis.generation) 1 }}{{ int .Values.genesis.generation }}{{ end -}}
+{{- end -}}
+
+{{/* Names of the objects with genesis, keys and invitation. All generations have the same keys. */}}
 {{- define "flobc.chainMap" -}}
 {{- .Values.genesis.create | ternary (printf "%s-chain" (include "flobc.name" .)) .Values.genesis.existingConfigMap -}}
+{{- with include "flobc.laterGeneration" . }}-{{ . }}{{ end -}}
 {{- end -}}
 
 {{- define "flobc.trainerKeys" -}}
@@ -195,6 +201,7 @@ replicas: {{ $live.spec.replicas }}
 
 {{- define "flobc.invitation" -}}
 {{- .Values.genesis.invitation.existingSecret | default (printf "%s-invitation" (include "flobc.name" .)) -}}
+{{- with include "flobc.laterGeneration" . }}-{{ . }}{{ end -}}
 {{- end -}}
 
 {{/* The name of a dashboard's ConfigMap. Takes root, and the path of its file. */}}

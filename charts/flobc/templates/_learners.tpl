@@ -54,6 +54,9 @@
   env:
     {{- include "flobc.indexVariable" . | nindent 4 }}
     - {name: PER_POD, value: {{ eq .role "trainer" | ternary .root.Values.trainers.perPod 1 | quote }}}
+    {{- with include "flobc.laterGeneration" .root }}
+    - {name: GENERATION, value: {{ . | quote }}}
+    {{- end }}
     {{- with .groupName }}
     - {name: GROUP, value: {{ . | quote }}}
     {{- end }}
@@ -85,7 +88,7 @@
 
 {{- define "flobc.learnerMounts" -}}
 {{- $options := include "flobc.options" . | fromYaml -}}
-- {name: data, mountPath: /data}
+- {name: data, mountPath: /data{{ with include "flobc.laterGeneration" .root }}, subPath: chain-{{ . }}{{ end }}}
 - {name: tmp, mountPath: /tmp}
 - {name: shared-memory, mountPath: /dev/shm}
 {{- if eq .role "validator" }}

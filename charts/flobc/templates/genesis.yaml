@@ -56,6 +56,9 @@ spec:
           args: {{- include "flobc.genesisOptions" . | nindent 12 }}
           env:
             - {name: CHAIN, value: {{ $chain | quote }}}
+            {{- with include "flobc.laterGeneration" . }}
+            - {name: GENERATION, value: {{ . | quote }}}
+            {{- end }}
             - {name: VALUES, value: {{ include "flobc.jobValues" . | quote }}}
             - {name: CAPACITY, value: {{ include "flobc.capacity" . | quote }}}
             - {name: ROUNDS, value: {{ .Values.rounds | int64 | quote }}}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -9,6 +10,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
+from kubernetes.client.exceptions import NotFoundException
 from kubernetes.stream import stream
 
 from flobc.adapters.kubernetes.client import (
@@ -154,6 +156,39 @@ class Release:
         with translating_errors(f"read the ConfigMap {name}", RELEASE_RIGHTS):
             config_map = self.cluster.core.read_namespaced_config_map(name, self.namespace, _request_timeout=TIMEOUT_S)
         return ConfigMap(config_map.data or {}, config_map.metadata.annotations or {})
+
+    def copy_config_map(
+        self, name: str, new_name: str, entries: Mapping[str, bytes], annotations: Mapping[str, str]
+    ) -> None:
+        """Store an immutable copy of a ConfigMap, unless that was done before.
+
+        Args:
+            name: The original, whose labels and entries the copy gets.
+            new_name: The copy.
+            entries: Replace the original's binary entries of these names.
+            annotations: All annotations of the copy.
+
+        Raises:
+            UsageError: If ``new_name`` exists with other entries.
+        """
+        core = self.cluster.core
+        with translating_errors(f"copy the ConfigMap {name} to {new_name}"):
+            original = core.read_namespaced_config_map(name, self.namespace, _request_timeout=TIMEOUT_S)
+            encoded_entries = {key: base64.b64encode(value).decode() for key, value in entries.items()}
+            binary_data = (original.binary_data or {}) | encoded_entries
+
+            try:
+                existing = core.read_namespaced_config_map(new_name, self.namespace, _request_timeout=TIMEOUT_S)
+            except NotFoundException:
+                metadata = {"name": new_name, "labels": original.metadata.labels, "annotations": dict(annotations)}
+                body = {"metadata": metadata, "immutable": True, "data": original.data, "binaryData": binary_data}
+                core.create_namespaced_config_map(self.namespace, body, _request_timeout=TIMEOUT_S)
+                return
+
+        if existing.binary_data != binary_data:
+            raise UsageError(
+                f"The ConfigMap {new_name} exists already with other contents; if no pod has used it, delete it."
+            )
 
     def list_pods(self) -> list[Pod]:
         """Return the pods, also those of Jobs and tests."""

@@ -342,7 +342,11 @@ class HelmRelease:
         if any(values[role].get("replicas") is not None for role in ("trainers", "validators")):
             counts = f"trainers.replicas={trainers},validators.replicas={validators}"
 
-        options = ("--reset-then-reuse-values", "--timeout", f"{self.timeout_s:.0f}s", "--set", counts)
+        self.upgrade("--set", counts, *arguments)
+
+    def upgrade(self, *arguments: str) -> None:
+        """Upgrade the release with its own values and further ``arguments`` for Helm, and wait for its hooks."""
+        options = ("--reset-then-reuse-values", "--timeout", f"{self.timeout_s:.0f}s")
         self._run("upgrade", self.release, self.chart, *options, *arguments)
 
     def read_values(self) -> dict[str, Any]:

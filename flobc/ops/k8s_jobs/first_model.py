@@ -1,4 +1,4 @@
-"""Computes a chain's first model in a validator's pod, because a model is too large for a ConfigMap."""
+"""Computes or copies a chain's first model in a validator's pod, because a model is too large for a ConfigMap."""
 
 from __future__ import annotations
 
@@ -29,12 +29,6 @@ def build_first_model(arguments: Sequence[str]) -> None:
     if models.get(genesis.initial_model) is not None:
         return
 
-    # A chain that continues another one begins with a trained model, which no seed gives.
-    stored_model = FileModels(get_data_directory() / "initial").get(genesis.initial_model)
-    if stored_model is not None and _is_first_model(genesis, stored_model):
-        models.put(genesis.initial_model, stored_model)
-        return
-
     seed = int(arguments[2])
     task = get_agreed_task(genesis.task, genesis.code)
     if has_capability(task, DataDependentTask):
@@ -44,10 +38,24 @@ def build_first_model(arguments: Sequence[str]) -> None:
     if not _is_first_model(genesis, first_model):
         raise UsageError(
             f"With the seed {seed}, this machine computes another first model than the chain's; correct "
-            "chain.seed, or run validators on machines with the processor type on which the chain was created. If it "
-            "continues another chain, copy its folder initial to the data volume."
+            "chain.seed, or run validators on machines with the processor type on which the chain was created."
         )
     models.put(genesis.initial_model, first_model)
+
+
+def copy_first_model(arguments: Sequence[str]) -> None:
+    """Take a chain's first model from the chain that it continues. The arguments are GENESIS, FOLDER and OLD_FOLDER."""
+    genesis = load_genesis_file(Path(arguments[0]))
+    models = FileModels(Path(arguments[1]))
+    if models.has(genesis.initial_model):
+        return
+
+    old_folder = Path(arguments[2])
+    model = FileModels(old_folder).get(genesis.initial_model) if old_folder.is_dir() else None
+    if model is not None and _is_first_model(genesis, model):
+        models.put(genesis.initial_model, model)
+    else:
+        print("this volume lacks the last model of the earlier chain, so the validator fetches it from the others")
 
 
 def _is_first_model(genesis: Genesis, model: Vector) -> bool:

@@ -66,6 +66,11 @@ def publish_genesis(options: Sequence[str]) -> None:
     if chain is not None:
         _check_upgrade(client, chain, values)
         return
+    if "GENERATION" in os.environ:
+        raise UsageError(
+            f"genesis.generation is {os.environ['GENERATION']}, but there is no ConfigMap {os.environ['CHAIN']}; let "
+            "flobc ops continue-chain --release store it, or restore the value."
+        )
 
     _require_provided(client)
     with tempfile.TemporaryDirectory() as folder:
@@ -94,6 +99,11 @@ def _check_upgrade(client: NamespaceClient, chain: StoredObject, values: Release
 
     if division != previous_division or (values.has_data and values.attacks != checked_attacks):
         client.annotate(name, _build_division_annotations(division, values))
+
+    # ``flobc ops continue-chain`` stores only the genesis, because it does not read the operator's key.
+    if "GENERATION" in os.environ and "OPERATOR_KEY" in os.environ:
+        with tempfile.TemporaryDirectory() as folder:
+            ensure_invitation(client, genesis, load_operator(client, Path(folder)), Path(folder))
     print("the chain exists already")
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
+from flobc.node.log_monitor import ENDED
+from flobc.ops.continuation import describe_study_continuation
 from flobc.ops.doctor import CheckResult
 from flobc.studies.rules.board import MAX_REFUSALS
 from flobc.studies.rules.presence import MemberPresence
@@ -129,7 +131,11 @@ def _examine_running(subject: str, study: StudyView, progress: Progress) -> Iter
     """Yield the problems of a running study's nodes, and the sites that have not started or have left."""
     problems = progress.list_problems()
     for problem in problems:
-        yield CheckResult("problem", subject, problem)
+        if ENDED in problem:
+            command = describe_study_continuation(study.name, study.dataset, study.rounds, progress.height or 0)
+            yield CheckResult("problem", subject, problem, command)
+        else:
+            yield CheckResult("problem", subject, problem)
     for warning in progress.warnings:
         yield CheckResult("warning", subject, warning)
 

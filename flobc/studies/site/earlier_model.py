@@ -4,16 +4,23 @@ from __future__ import annotations
 
 import json
 import logging
+import os
+from contextlib import closing
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
 
+from flobc.chain.genesis_file import load_genesis_file
 from flobc.errors import UsageError
 from flobc.learning.data.table_encoding import FORMAT, TableEncoding, read_encoding
 from flobc.learning.data.task_uri import ENCODING, PREFIX, TaskUri, parse_data_name
+from flobc.model_export.export import export_folder
 from flobc.model_export.folder import MANIFEST, VECTOR, is_model_folder
 from flobc.model_export.proof import verify_model
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
+from flobc.studies.site.directory import SiteDirectory
+from flobc.studies.site.overview import StudyView
+from flobc.studies.site.study_folder import StudyFolder
 from flobc.study_proof.proposals import ProposedStudy
 from flobc.study_proof.records import MAX_RECORD_BYTES, EarlierModel, Proposal
 
@@ -32,8 +39,10 @@ class Origin:
     Attributes:
         vector: Its coordinates, or no bytes if no record could hold them.
         encoding: How it reads a table, if it does.
-        study: The study of this federation that delivered it, if one did.
+        study: The study of this federation that trained it, if one did.
         trainers: The sites that trained in that study.
+        is_delivered: False if that study has not delivered this model, but only certified it. Sites then treat it like
+            one from outside the federation.
     """
 
     genesis: Genesis
@@ -42,6 +51,7 @@ class Origin:
     encoding: TableEncoding | None
     study: ProposedStudy | None
     trainers: tuple[str, ...]
+    is_delivered: bool = True
 
 
 def load_origin(folder: Path, federation_id: bytes) -> Origin:
@@ -58,8 +68,10 @@ def load_origin(folder: Path, federation_id: bytes) -> Origin:
 
     report = verify_model(folder)
     manifest = json.loads((folder / MANIFEST).read_bytes())
-    encoding = manifest.get(ENCODING, {})
     study = report.study if report.study and report.study.start.federation == federation_id else None
+    # Only an export with the task has the encoding, but a study's is also in its proposal.
+    schema = b"" if study is None else study.proposed.proposal.schema
+    encoding = manifest.get(ENCODING) or json.loads(schema or b"{}")
     may_fit_record = (folder / VECTOR).stat().st_size < MAX_RECORD_BYTES
 
     return Origin(
@@ -70,6 +82,31 @@ def load_origin(folder: Path, federation_id: bytes) -> Origin:
         study=None if study is None else study.proposed,
         trainers=() if study is None else study.trainers,
     )
+
+
+def export_last_model(root: Path, view: StudyView) -> Path:
+    """Export the newest certified model of a study that still runs at the site in ``root``, and return its folder.
+
+    The folder is where the site looks for earlier models.
+
+    Raises:
+        UsageError: If this user may not read the study's files, or write the folder.
+        TransientError: If the study's ledger does not answer.
+    """
+    from flobc.adapters.grpc import TlsSettings  # noqa: PLC0415 - most proposals need no client
+    from flobc.chain.readers.remote_ledgers import LedgerReader  # noqa: PLC0415
+
+    assert view.progress is not None
+    files = StudyFolder(SiteDirectory(root).studies / view.name).input / "files"
+    if not os.access(files, os.X_OK):
+        raise UsageError(f"Only the site's own user can read the last model of {view.name}; propose as that user.")
+
+    tls = TlsSettings(files / "grpc_ca", files / "grpc_certificate", files / "grpc_key")
+    with closing(LedgerReader([str(view.progress.ledger)], tls, load_genesis_file(files / "genesis"))) as reader:
+        folder = root / "models" / f"{view.name}-{reader.height}"
+        if not folder.exists():
+            export_folder(reader, folder)
+    return folder
 
 
 def continue_task(origin: Origin, asked: TaskUri) -> TaskUri:
@@ -122,9 +159,10 @@ def start_from(proposal: Proposal, origin: Origin) -> Proposal:
         logger.warning("All members, and Kafka's operator, can read the earlier model in the proposal.")
     else:
         logger.warning(
-            "The earlier model is too large for a proposal. A site that has no part in its study needs a copy of its "
-            "folder in DIR/models."
+            "The earlier model is too large for a proposal. A site that has not finished its study with this model "
+            "needs a copy of its folder in DIR/models."
         )
 
-    start = EarlierModel(origin.study.proposal.name if origin.study else "", origin.vector if fits_in_record else b"")
+    study_name = origin.study.proposal.name if origin.study and origin.is_delivered else ""
+    start = EarlierModel(study_name, origin.vector if fits_in_record else b"")
     return replace(proposal, genesis=replace(proposal.genesis, initial_model=origin.digest), start=start)

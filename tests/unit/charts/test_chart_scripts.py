@@ -1,11 +1,13 @@
 """What the chart's pods run beside the services: the programs of its Jobs and the script that enrols a node."""
 
+import base64
 import dataclasses
 import json
 import os
 import signal
 import subprocess
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -14,8 +16,9 @@ import pytest
 from flobc.adapters.filesystem.key_files import claim_unused, create_key_file, load_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.chain.genesis_file import load_genesis_file
-from flobc.chain.invitations import find_join
+from flobc.chain.invitations import find_join, load_invitation
 from flobc.learning.task_api.common_examples import FILE_NAME, decode_common_examples
+from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.tasks import get_task
 from flobc.ops import release_data
 from flobc.ops.k8s_jobs import data_division
@@ -25,6 +28,7 @@ from flobc.preparation.data_shards import build_shards
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import get_sizes
+from tests.support.chart import get_pod, render
 from tests.support.chart_scripts import (
     Api,
     build_capacity,
@@ -157,6 +161,51 @@ def test_every_node_can_enrol(published: Api, tmp_path: Path) -> None:
             assert FileModels(data / "models").get(genesis.initial_model) is not None
         else:
             assert (find_join(genesis, identity, "joiner", data / "invitation") is None) is (index == 0)
+
+
+def test_the_next_generation_has_the_same_keys_and_the_last_model(published: Api, api: Api, tmp_path: Path) -> None:
+    """The trainer has made its own key. Both nodes keep their old data, so that a rollback finds it."""
+    values = {**VALUES, "genesis": {"generation": 2}}
+    api.objects = dict(published.objects)
+    refused = run_genesis_job(api, values)
+    assert (refused.returncode, "continue-chain" in refused.stderr) == (2, True)
+
+    old_genesis = load_chain(api, tmp_path)
+    model = np.full(old_genesis.model.size, 0.5, np.float32)
+    genesis = replace(old_genesis, initial_model=compute_model_digest(model, old_genesis.model.chunk_size))
+    path = f"/api/v1/namespaces/prod/configmaps/{NAMES['CHAIN']}"
+    entries = {"genesis": base64.b64encode(encode(genesis)).decode()}
+    api.objects[f"{path}-2"] = api.objects[path] | {"binaryData": entries}
+    done = run_genesis_job(api, values)
+    assert done.returncode == 0, done.stderr
+
+    for role, index in (("validator", 2), ("trainer", 7)):
+        place = tmp_path / role
+        key = Path("keys", f"{role}-{index}")
+        for folder in ("models", "keys"):
+            (place / "data" / folder).mkdir(parents=True)
+        FileModels(place / "data" / "models").put(genesis.initial_model, model)
+        (place / "data" / "genesis").write_bytes(encode(old_genesis))
+        own_key = create_key_file(place / "data" / key).public_key
+
+        mount(place / "chain", api.get_entries("configmaps", f"{NAMES['CHAIN']}-2"))
+        mount(place / "invitation", api.get_entries("secrets", f"{NAMES['INVITATION']}-2"))
+        mount(place / "keys", api.get_entries("secrets", NAMES[f"{role.upper()}_KEYS"]))
+        pod = get_pod(render(values), f"r1-flobc-{role}")
+        variables = {item["name"]: item.get("value") for item in pod["initContainers"][0]["env"]}
+        enrolled = enrol(place, role, index, GENERATION=variables["GENERATION"])
+        assert enrolled.returncode == 0, enrolled.stderr
+
+        volume = next(item for item in pod["containers"][0]["volumeMounts"] if item["name"] == "data")
+        data = place / "data" / volume["subPath"]
+        assert load_genesis_file(data / "genesis") == genesis
+        assert load_genesis_file(place / "data" / "genesis") == old_genesis
+        if role == "validator":
+            assert load_key_file(data / key).public_key in genesis.validators
+            assert np.array_equal(FileModels(data / "models").get(genesis.initial_model), model)
+        else:
+            assert load_key_file(data / key).public_key == own_key
+            assert load_invitation(data / "invitation", genesis)
 
 
 def test_a_validator_gets_the_common_examples_beside_its_genesis(api: Api, tmp_path: Path) -> None:

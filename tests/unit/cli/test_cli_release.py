@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import os
 import subprocess
@@ -20,6 +21,7 @@ from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.adapters.kubernetes import Release, connect
 from flobc.cli.main import EXIT_STOPPED, EXIT_USAGE, main, program
 from flobc.protocol.encoding import encode
+from flobc.protocol.genesis import decode_genesis
 from tests.support.certificates import build_authority, build_tls
 from tests.support.kube_api import NAMESPACE, RELEASE, KubeApi, serving_api
 from tests.support.served_chain import ServedChain
@@ -100,6 +102,40 @@ def test_the_chain_of_a_release_is_shown_and_verified(capsys: pytest.CaptureFixt
 def test_the_namespace_is_that_of_the_context(api: KubeApi, capsys: pytest.CaptureFixture[str]) -> None:
     api.write_kubeconfig(Path("kubeconfig"), namespace=NAMESPACE)
     assert ask(capsys, "status", "--release", RELEASE, "--kubeconfig", "kubeconfig")["height"] == 3
+
+
+def test_a_release_moves_to_the_chain_that_continues_its_own(
+    api: KubeApi, stores: ServedChain, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    api.add_set("validator", 4, FLOBC_ROUNDS="10")
+    api.add_chain([5, 5])
+    old = api.config_maps["lab-chain"]
+    old["binaryData"] = {"genesis": "", "common-examples.npz": "AAAA"}
+    kept_annotations = dict(old["metadata"]["annotations"])
+    old["metadata"]["annotations"]["flobc/next-plan"] = "00"
+    Path("helm").write_text('#!/bin/sh\necho "$@" >upgrade\n')
+    Path("helm").chmod(0o755)
+    monkeypatch.setenv("PATH", str(Path.cwd()))
+
+    # Without a chart, it only stores the chain. That does not stand in the way of the whole command.
+    assert not ask(capsys, "ops", "continue-chain", *OF_RELEASE)["started"]
+    assert not Path("upgrade").exists()
+    assert ask(capsys, "ops", "continue-chain", *OF_RELEASE, "--chart", "flobc")["started"]
+    assert "--set genesis.generation=2,rounds=7 " in Path("upgrade").read_text()
+
+    new = api.config_maps["lab-chain-2"]
+    genesis = decode_genesis(base64.b64decode(new["binaryData"]["genesis"]), "the ConfigMap")
+    assert genesis.initial_model == stores.blocks.get(3).header.model
+    assert (new["data"], new["binaryData"]["common-examples.npz"]) == (old["data"], "AAAA")
+    assert new["metadata"]["annotations"] == kept_annotations | {"flobc/generation": "2"}
+
+    stores.grow()
+    assert main(["ops", "continue-chain", *OF_RELEASE]) == EXIT_USAGE
+    assert "lab-chain-2 exists already" in capsys.readouterr().err
+
+    api.deployments["ledger"]["spec"]["template"]["spec"]["volumes"][0]["configMap"]["name"] = "lab-chain-2"
+    ask(capsys, "ops", "continue-chain", *OF_RELEASE)
+    assert "lab-chain-3" in api.config_maps
 
 
 def test_the_model_of_a_release_is_exported(stores: ServedChain) -> None:

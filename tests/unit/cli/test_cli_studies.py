@@ -5,18 +5,28 @@ import random
 import re
 import shlex
 import stat
-from contextlib import chdir
+from contextlib import ExitStack, chdir
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from flobc.adapters.filesystem.key_files import load_key_file
+from flobc.adapters.grpc import TlsSettings
+from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.analysis.site_table import SiteRow, SiteTable
+from flobc.chain.genesis_file import load_genesis_file
 from flobc.cli.main import main
+from flobc.node.log_monitor import describe_split_seals
+from flobc.preparation.resolve import resolve
+from flobc.protocol.roles.log_divergence import SplitSeals
 from flobc.protocol.versions import PROTOCOL_VERSION
 from flobc.studies.rules.checks import Check, Finding
+from flobc.studies.site.doctor_checks import examine_site
+from flobc.studies.site.public_files import read_study
 from flobc.studies.site.requests import Approve
 from flobc.study_proof.proposals import SCHEMA
+from tests.support import services
 from tests.support.memory_sites import STANDING, memory_sites
 from tests.support.studies import CODE, GENESIS, NAMES, PASSED
 from tests.support.waiting import wait_until
@@ -154,6 +164,57 @@ def test_a_steward_sees_new_code_and_then_its_differences(flobc, sites):
     wait_until(lambda: sites["south"].overview.find_study("first").stage == "cancelled")
     flobc("study decline first --reason 'The code is wrong' --dir south")
     assert "def train" in show(flobc, sites, "second"), "no approval is left to compare with"
+
+
+@pytest.mark.slow
+def test_the_command_that_the_doctor_names_continues_a_study_whose_chain_has_ended(flobc, tmp_path, monkeypatch):
+    """CHAIN-56, STUDY-19: no site has reported the model, so standing consent is not enough."""
+    write_table()
+    with memory_sites(tmp_path, STANDING) as sites, sites.stepping(), ExitStack() as stack:
+        flobc(f"study propose relapse --data table.csv --label relapse --rounds 9 {TERMS}")
+        wait_until(lambda: "relapse" in sites["north"].runner.running)
+        files = sites["north"].root / "studies" / "relapse" / "input" / "files"
+        chain = train_study(sites, "relapse", 2, tmp_path, monkeypatch)
+
+        tls = TlsSettings(files / "grpc_ca", files / "grpc_certificate", files / "grpc_key")
+        proof = (files / "study").read_bytes()
+        ledger = LedgerServer(chain.genesis, chain.blocks, chain.states, chain.open_models(), tls, study=proof)
+        stack.callback(ledger.stop, 0)
+        problem = describe_split_seals(SplitSeals(3, (2, 2), 3, is_final=True))
+        sites["north"].report(height=2, ledger=ledger.start("127.0.0.1:0"), problems=(problem,), is_stalled=True)
+        wait_until(lambda: sites["north"].get_view().progress.is_stalled)
+
+        findings = examine_site(sites["north"].overview, sites.now_s)
+        (command,) = [finding.fix for finding in findings if finding.message == problem]
+        assert "every steward must decide" in flobc(f"{command.removeprefix('flobc ')} --dir north")
+
+        wait_until(lambda: (view := sites["south"].get_view("relapse-2")) and view.waits_for == "steward")
+        old, new = (
+            read_study(sites["south"].files, sites["south"].overview, sites["south"].get_view(name)).proposal
+            for name in ("relapse", "relapse-2")
+        )
+    assert (new.start_digest, new.rounds) == (chain.blocks.get(2).header.model, 7)
+    assert (new.schema, new.seed) == (old.schema, old.seed)
+
+
+def train_study(sites, name, height, folder, monkeypatch):
+    """Return the stopped nodes of a started study of ``table.csv``, after they have trained up to ``height``."""
+    inputs = [site.root / "studies" / name / "input" for site in sites.values()]
+    wait_until(lambda: all(name in site.runner.running for site in sites.values()))
+    genesis = load_genesis_file(inputs[0] / "files" / "genesis")
+    keys = {f"{role}s": [load_key_file(path / f"{role}.key") for path in inputs] for role in ("trainer", "validator")}
+
+    settings, task = resolve({"task": "data:table.csv?label=relapse", "trainers": 4, "validators": 4})
+    prepared = replace(services.prepare_chain(settings, task), genesis=genesis, **keys)
+    monkeypatch.setattr(services, "prepare_chain", lambda *_: prepared)
+    chain = services.ServiceSimulation(settings, folder)
+    try:
+        chain.pause_at(height)
+        chain.start()
+        chain.wait_for_height(height)
+    finally:
+        chain.stop()
+    return chain
 
 
 def test_reviewing_and_approving_runs_no_code(flobc, tmp_path):

@@ -39,19 +39,7 @@ class ScalingTarget:
 
     def find_helm(self, timeout_s: float) -> HelmRelease | None:
         """Return the release for ``helm upgrade``, or None without a chart."""
-        from flobc.adapters.kubernetes import HelmRelease  # noqa: PLC0415 - an optional package
-
-        if self.chart is None:
-            return None
-        location = self.release
-        return HelmRelease(
-            self.chart,
-            location.deployed.name,
-            location.deployed.namespace,
-            timeout_s,
-            location.kubeconfig,
-            location.context,
-        )
+        return None if self.chart is None else self.release.build_helm(self.chart, timeout_s)
 
     def refuse_cluster_options(self, **other_options: str | None) -> None:
         """Check that the user gave neither ``--release``, nor ``--chart``, nor any of ``other_options``.
