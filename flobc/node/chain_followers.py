@@ -180,7 +180,7 @@ class SharedLog(LogFollower):
         super().__init__(state)
         self.size_bytes = 0
         self._log = log
-        self._on_append = on_append
+        self.on_append = on_append
 
         self._remembers = remembers
         self._steps: dict[tuple[int, int], Step] = {}
@@ -264,7 +264,7 @@ class SharedLog(LogFollower):
             self._steps[key] = step
             self._keys.append(key)
 
-        self._on_append(offset, record)
+        self.on_append(offset, record)
 
 
 RESEND_MS = 5_000

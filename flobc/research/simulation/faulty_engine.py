@@ -112,7 +112,7 @@ class FaultyEngine(SimulationEngine):
 
         for index in range(self._settings.validators):
             if Node("validator", index) in self._running:
-                self._validators[index] = self._build_virtual_validator(index)
+                self._validators[index] = self._build_virtual(index)
 
     def _admit(self, validator: Node) -> None:
         """Let the validators' operators agree that a validator joins."""
@@ -203,7 +203,7 @@ class FaultyEngine(SimulationEngine):
         """
         if node not in self._running or node.index in self._validators:
             return
-        self._validators[node.index] = self._build_virtual_validator(node.index)
+        self._validators[node.index] = self._build_virtual(node.index)
         for header in list(self._open.values()):
             self._deliver_to(node.index, header)
 
@@ -223,7 +223,7 @@ class FaultyEngine(SimulationEngine):
         elif node.index in self._validators:
             self._validators.pop(node.index).stop()
 
-    def _build_virtual_validator(self, index: int) -> VirtualValidator:
+    def _build_virtual(self, index: int) -> VirtualValidator:
         """Return a validator with its own clock and connection to the log, and with its attack if it has one."""
         clocks = self._scenario.clocks
         seed = self._settings.seed
