@@ -136,7 +136,7 @@ def test_the_next_round_counts_from_zero():
 
 
 def test_only_a_trainers_newest_acceptable_update_is_accepted():
-    """ROUND-11: whatever their order in the log."""
+    """ROUND-11, AGG-W6: whatever their order in the log. The others take no weight from any update."""
     chain = start(trainers=2)
     chain.faults(chain.update(0, k=2), *[Fault.BAD_LENGTH] * 3)
     updates = [chain.update(0, k=0), chain.update(0, k=1), chain.update(0, base=HEIGHT - 1, k=2)]
@@ -144,7 +144,8 @@ def test_only_a_trainers_newest_acceptable_update_is_accepted():
     assert [reason for _, reason in chain.outcomes()] == ["FAULT", "SUPERSEDED", "ACCEPTED", "SUPERSEDED", "ACCEPTED"]
     accepted = {known.update for known in chain.state.core.known.values() if known.accepted_height is not None}
     assert accepted == {item.update for item in chain.blocks[-1].accepted}
-    assert [item.weight > 0 for item in chain.blocks[-1].body.decisions] == [False, False, True, False, True]
+    half = WEIGHT_ONE // 2
+    assert [item.weight for item in chain.blocks[-1].body.decisions] == [0, 0, half, 0, half]
     assert (chain.entry(0).last_used_base, chain.entry(1).last_used_base) == (HEIGHT, HEIGHT)
 
 
