@@ -6,7 +6,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 
+from bench.pause.distance import measure_distant_rounds
 from bench.pause.system import Setup, System, measure_rounds, measure_training
+from bench.support.delayed_link import Distance
 
 Results = Mapping[str, Mapping[str, float]]
 """The numbers of one pass for one checkout or peer, by the name of the measurement and then by key."""
@@ -20,6 +22,11 @@ RESNET = System("resnet.py:task", 1, 1, "--codec sparse:density=0.125", rounds=1
 SHORT_RESNET = replace(RESNET, options=f"{RESNET.options} --steps 20")
 PACED = System("paced.py:task", 2, 1, "--sync bsp", rounds=3)
 
+FAR = Distance(round_trip_s=0.08, bits_per_s=1e9)
+# In the warm-up, connections are opened, and the sender's window grows.
+TINY = System("synthetic:parameters=1000", 4, 4, "", rounds=8, warm_up_rounds=3)
+UPLOAD = System("synthetic:parameters=4000000", 1, 1, "--codec float32", rounds=3)
+
 MEASUREMENTS: dict[str, Callable[[Setup], Mapping[str, float]]] = {
     "large": partial(measure_rounds, LARGE),
     "medium": partial(measure_rounds, MEDIUM),
@@ -29,6 +36,8 @@ MEASUREMENTS: dict[str, Callable[[Setup], Mapping[str, float]]] = {
     "two-cores": partial(measure_training, replace(SHORT_RESNET, environment={"OMP_NUM_THREADS": "2"})),
     "bsp": partial(measure_rounds, PACED),
     "ssp": partial(measure_rounds, replace(PACED, options="--sync ssp")),
+    "far-upload": partial(measure_distant_rounds, UPLOAD, FAR),
+    "far-tiny": partial(measure_distant_rounds, TINY, FAR),
 }
 
 PEER_OPTIONS = {
@@ -69,4 +78,7 @@ ROWS = (
     Row("ResNet-18, 1:1: time spent training, %", "resnet", "training_percent"),
     Row("ResNet-18, 1:1: speed with two cores / with one", "one-core", "training_s", divisor="two-cores"),
     Row("equal trainers: a block under ssp / under bsp", "ssp", "block_s", divisor="bsp"),
+    Row("80 ms, 1 Gbit/s: upload of 16 MB, s", "far-upload", "upload_s"),
+    Row("80 ms, 1 Gbit/s: pause with updates and steps of 16 MB, 1:1, s", "far-upload", "pause_s"),
+    Row("80 ms, 1 Gbit/s: pause of a tiny model, 4:4, s", "far-tiny", "pause_s"),
 )

@@ -6,6 +6,7 @@ the baseline has too.
 
 import json
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 from flobc.chain.local_system_directory import SystemPlan, save_plan
@@ -14,15 +15,28 @@ from flobc.cli.main import main as flobc
 from flobc.ops.local.system import start_nodes
 
 
-def main(folder: str, addresses: str, *options: str) -> None:
+def main(folder: str, addresses: str, links: str, *options: str) -> None:
     root = Path(folder)
     if flobc(["ops", "genesis", "--dir", folder, *options, "--quiet"]) != 0:
         raise SystemExit(1)
     settings = load_settings(root, load_genesis(root).params)
 
     plan = SystemPlan(**json.loads(addresses), trainers=settings.trainers)
-    save_plan(root, plan)
-    start_nodes(root, settings, plan, plan.list_nodes())
+    link_by_address = json.loads(links)
+    if not link_by_address:
+        save_plan(root, plan)
+        start_nodes(root, settings, plan, plan.list_nodes())
+        return
+
+    # Servers listen at their own addresses. Their clients get those of the links, from the plan that is saved.
+    clients_plan = replace(
+        plan,
+        ledgers=[link_by_address[address] for address in plan.ledgers],
+        validators=[link_by_address[address] for address in plan.validators],
+    )
+    save_plan(root, clients_plan)
+    start_nodes(root, settings, plan, [node for node in plan.list_nodes() if node[0] != "trainer"])
+    start_nodes(root, settings, clients_plan, [node for node in plan.list_nodes() if node[0] == "trainer"])
 
 
 if __name__ == "__main__":

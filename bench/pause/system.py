@@ -14,11 +14,12 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
 
+from bench.support.delayed_link import DelayedLink, Distance
 from bench.support.processes import iterate_all, marking, read_peak_bytes, read_written_bytes, select_family
 from bench.support.system_usage import measure_usage
 from flobc.adapters.detached_processes import DetachedProcess, LocalServer
@@ -55,7 +56,7 @@ class System:
     """A chain with one ledger and the default rules, apart from its ``options``.
 
     Attributes:
-        task: A file in ``tasks/``, and the task's name in it.
+        task: The value of ``--task``. A file's name is relative to ``tasks/``.
         trainers: The number of trainers.
         validators: The number of validators.
         options: Further options of ``flobc up``.
@@ -82,8 +83,12 @@ class Services:
 
     def list_certified_s(self) -> dict[int, float]:
         """Return when the first validator saw each block certified, by height."""
-        lines = read_whole_lines(self.processes["validator-0"].log)
-        marks = [json.loads(line) for line in lines if "flobc.ports.telemetry" in line and '"certified"' in line]
+        return self.list_marks_s("validator-0", "certified")
+
+    def list_marks_s(self, name: str, stage: str) -> dict[int, float]:
+        """Return when a node passed a stage of each round, by height."""
+        lines = read_whole_lines(self.processes[name].log)
+        marks = [json.loads(line) for line in lines if "flobc.ports.telemetry" in line and f'"{stage}"' in line]
         return {mark["height"]: datetime.fromisoformat(mark["time"]).timestamp() for mark in marks}
 
     def list_trainings_s(self, trainer: int) -> list[list[float]]:
@@ -126,8 +131,11 @@ def build_python_path(checkout: Path) -> str:
 
 
 @contextmanager
-def running_services(system: System, setup: Setup) -> Iterator[Services]:
-    """Context manager: run a new chain. At the end, its services are killed, and its files deleted."""
+def running_services(system: System, setup: Setup, distance: Distance | None = None) -> Iterator[Services]:
+    """Context manager: run a new chain. At the end, its services are killed, and its files deleted.
+
+    With a ``distance``, the clients of each gRPC server reach it over a delayed link.
+    """
     with ExitStack() as cleanup:
         folder = Path(cleanup.enter_context(tempfile.TemporaryDirectory(dir=setup.folder)))
         redis = start_redis(folder / "redis")
@@ -144,10 +152,15 @@ def running_services(system: System, setup: Setup) -> Iterator[Services]:
             "validators": validators,
         }
 
+        links = {}
+        if distance is not None:
+            links = {each: cleanup.enter_context(closing(DelayedLink(each, distance))).address for each in listeners}
+
         root = folder / "chain"
         script = Path(__file__).with_name("start_services.py")
-        command = [sys.executable, "-P", str(script), str(root), json.dumps(addresses), *system.options.split()]
-        command += ["--task", f"{TASKS}/{system.task}", "--round-timeout", f"{WAIT_LIMIT_S}s"]
+        command = [sys.executable, "-P", str(script), str(root), json.dumps(addresses), json.dumps(links)]
+        task = f"{TASKS}/{system.task}" if ".py:" in system.task else system.task
+        command += [*system.options.split(), "--task", task, "--round-timeout", f"{WAIT_LIMIT_S}s"]
         command += ["--trainers", str(system.trainers), "--validators", str(system.validators)]
 
         # Only the debug log says when a block is certified.
