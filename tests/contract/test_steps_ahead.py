@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import queue
 import threading
+from collections.abc import Iterator
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
+import grpc
 import numpy as np
 import pytest
 
 from flobc.adapters.grpc import ledger_server
+from flobc.adapters.grpc.generated import ledger_pb2
+from flobc.adapters.grpc.resumable_downloads import Downloads, StepDownload
 from flobc.adapters.grpc.streaming import PIECE_BYTES
 from flobc.node.light_follower import LightFollower
 from flobc.node.model_download import ModelUpdater
@@ -77,6 +82,25 @@ def test_a_ledger_forwards_a_step_while_it_arrives_and_is_never_wrong(
 
     assert finish(step.result) == expected
     assert ledgers.reports.left == []
+
+
+def test_pieces_that_are_taken_back_are_dropped_and_count_as_no_progress() -> None:
+    class NotFound(grpc.RpcError):
+        def code(self) -> grpc.StatusCode:
+            return grpc.StatusCode.NOT_FOUND
+
+    def send(step: bytes, first: int) -> Iterator[Any]:
+        yield ledger_pb2.GetStepResponse(contents={"size_bytes": len(STEP)})
+        for start_at in range(first * PIECE_BYTES, len(step), PIECE_BYTES):
+            yield ledger_pb2.GetStepResponse(piece=step[start_at : start_at + PIECE_BYTES])
+        if step != STEP:
+            raise NotFound
+
+    downloads = Downloads(partial(StepDownload, DIGEST, len(STEP)))
+    with pytest.raises(NotFound):
+        downloads.run("ledger", partial(send, bytes(PIECE_BYTES)))
+    assert downloads.count_bytes("ledger") == 0
+    assert downloads.run("ledger", partial(send, STEP)) == STEP
 
 
 def test_a_false_announcement_is_reported_and_the_next_ledger_is_heard_instead(ledgers: Ledgers) -> None:

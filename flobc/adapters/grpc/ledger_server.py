@@ -145,7 +145,8 @@ class LedgerServicer:
     async def Follow(self, request: ledger_pb2.FollowRequest, context: grpc.aio.ServicerContext) -> None:
         """Stream headers and certificates one at a time, so that no queue grows for a slow client."""
         height = require_height(request.from_height)
-        keys = [require_digest("key", key) for key in request.keys]
+        for key in request.keys:  # they are not copied, because the call can stay open for ever
+            require_digest("key", key)
         attaches_states = request.for_trainer
         self._certified.notify(height)
 
@@ -156,7 +157,7 @@ class LedgerServicer:
 
             state = b""
             if attaches_states and height == self._certified.head:
-                state = await self._read_attachment(decode(Block, block).header, keys)
+                state = await self._read_attachment(decode(Block, block).header, request.keys)
             if len(state) > MAX_ATTACHED_BYTES:  # the next ones will be as large
                 attaches_states = False
                 state = b""

@@ -95,9 +95,11 @@ class Downloads(Generic[T]):
                 if error.code() is grpc.StatusCode.UNAVAILABLE:
                     with self._lock:
                         self._unreachable.add(address)
-                if error.code() is grpc.StatusCode.NOT_FOUND:  # a ledger takes back pieces that it could not check
+                if error.code() is grpc.StatusCode.NOT_FOUND:
+                    # A ledger takes back pieces that it could not check. They count as no progress, because a liar
+                    # could otherwise keep a client retrying for ever.
                     with self._lock:
-                        self._replace(address, self._create())
+                        self._by_address[address] = self._create()
                 if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED or download.received_bytes == received_bytes:
                     raise
 
