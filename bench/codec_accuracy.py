@@ -1,7 +1,7 @@
 """Compare the accuracy and the bytes of the default codec with those of int16.
 
 The models are of the kinds for which ``auto`` chooses a lossy codec. Four trainers train for ten rounds with the
-default rules. The models still improve then, so a codec that delays their changes loses accuracy. The ResNets need
+default rules. The models still improve then, so a codec that delays their changes loses accuracy. The ResNet needs
 Fashion-MNIST. A run takes from 2 to 30 seconds.
 """
 
@@ -110,7 +110,6 @@ MODELS: dict[str, tuple[Callable[[], nn.Module], Callable[[DataSource], Splits],
     "hashed-sgd": (lambda: HashedFeatures(ROWS, 4), load_texts, TrainSettings(learning_rate=1.0, batch_size=128)),
     "gpt": (SmallGpt, load_sequences, replace(ADAMW_STEPS, steps=5)),
     "resnet": (build_resnet, load_images, replace(ADAMW_STEPS, optimizer="sgd", learning_rate=0.05)),
-    "resnet-adamw": (build_resnet, load_images, ADAMW_STEPS),
 }
 
 

@@ -70,7 +70,7 @@ def list_rounds(result: RunResult) -> Iterator[tuple[Block, Vector, list[Vector]
         for index in block.body.scored:
             item = block.body.decisions[index]
             chunks = engine.read(reader.payload(item.update))
-            update = decode_update(chunks, engine.layout, engine.steps.codec, reader.genesis.model.chunk_size).update
+            update = decode_update(chunks, engine.layout, engine.codec, reader.genesis.model.chunk_size).update
             updates.append(update * np.float32(item.discount * item.clip / FACTOR_ONE**2))
         if updates:
             yield block, parent, updates

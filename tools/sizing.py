@@ -36,7 +36,7 @@ def compute_proof_bytes(chain: Deployment) -> int:
 
 def compute_trainer_traffic(chain: Deployment) -> float:
     """A trainer's traffic per round: a header, its proof and a step from a ledger, and an update to Kafka."""
-    return compute_proof_bytes(chain) + 2 * chain.update_bytes
+    return compute_proof_bytes(chain) + chain.step_bytes + chain.update_bytes
 
 
 def compute_validator_traffic(chain: Deployment) -> float:
@@ -44,14 +44,14 @@ def compute_validator_traffic(chain: Deployment) -> float:
 
     For each snapshot, a ledger also gets the optimiser's state, if it is public.
     """
-    to_ledger = chain.update_bytes + chain.served_state_bytes / chain.interval
+    to_ledger = chain.step_bytes + chain.served_state_bytes / chain.interval
     return chain.trainers * chain.update_bytes + compute_log_bytes(chain) + chain.ledgers * to_ledger
 
 
 def compute_ledger_traffic(chain: Deployment) -> float:
     """A ledger's traffic per round: the log, a step from a validator and to each of its trainers, and Redis's."""
     steps = 1 + chain.trainers / chain.ledgers
-    own = compute_log_bytes(chain) + steps * (chain.update_bytes + compute_proof_bytes(chain))
+    own = compute_log_bytes(chain) + steps * (chain.step_bytes + compute_proof_bytes(chain))
     return own + chain.served_state_bytes / chain.interval + compute_redis_traffic(chain) / chain.ledgers
 
 
@@ -64,7 +64,7 @@ def compute_kafka_traffic(chain: Deployment) -> float:
 def compute_redis_traffic(chain: Deployment) -> float:
     """Redis's traffic per round and ledger: the block, its state, the step three times, and a part of a snapshot."""
     snapshot = (2 * chain.model_bytes + chain.served_state_bytes) / chain.interval
-    return chain.ledgers * (compute_block_bytes(chain) + compute_state_bytes(chain) + 3 * chain.update_bytes + snapshot)
+    return chain.ledgers * (compute_block_bytes(chain) + compute_state_bytes(chain) + 3 * chain.step_bytes + snapshot)
 
 
 def compute_kafka_memory(_: Deployment) -> float:
@@ -111,7 +111,7 @@ The table assumes:
 
 - the default parameters: scheme `bsp`, one update of each trainer per round, and the codec `sign` from
   {sign_from:,} parameters on, `int16` below ([compression](../train/compression.md)). Updates and steps of `int16` take
-  7.5 times the bytes of `sign`. A convolutional network with SGD gets `sparse`, which takes 0.42 times as many;
+  7.5 times the bytes of `sign`. A convolutional network with SGD gets `sparse`, which takes fewer;
 - one ledger, which keeps the newest {kept:,} blocks (`FLOBC_KEEP_BLOCKS`). If all blocks are kept, Redis and Kafka's
   log grow without limit, by {redis_kb:.0f} kB and {log_kb:.0f} kB per block with 7 trainers and 3 validators;
 - Kafka deletes old updates (`kafka.keepUpdates: false` in the chart's values, or `flobc up --forget-updates`);

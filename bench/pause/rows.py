@@ -16,11 +16,28 @@ Results = Mapping[str, Mapping[str, float]]
 NO_SHA = {"OPENSSL_ia32cap": ":~0x20000000"}
 """Hides the SHA instructions of x86 from OpenSSL, which computes SHA-256 for Python."""
 
-LARGE = System("waiting.py:large", 2, 1, "--codec sign", rounds=3, environment={"TRAINING_S": "1"})
-MEDIUM = System("waiting.py:medium", 4, 4, "--codec sign", rounds=4, environment={"TRAINING_S": "0.25"})
-RESNET = System("resnet.py:task", 1, 1, "--codec sparse:density=0.125", rounds=1, warm_up_rounds=1)
+LARGE = System(
+    "waiting.py:large",
+    trainers=2,
+    validators=1,
+    options="--codec sign",
+    rounds=2,
+    warm_up_rounds=2,  # so that the checkpoint after block 16 is complete two rounds before the end
+    environment={"TRAINING_S": "0.5"},
+    model_bytes=4 * 124_000_000,
+)
+MEDIUM = System(
+    "waiting.py:medium",
+    trainers=4,
+    validators=4,
+    options="--codec sign",
+    rounds=4,
+    environment={"TRAINING_S": "0.1"},
+    model_bytes=4 * 11_000_000,
+)
+RESNET = System("resnet.py:task", trainers=1, validators=1, options="--codec sparse:density=0.125", rounds=1)
 SHORT_RESNET = replace(RESNET, options=f"{RESNET.options} --steps 20")
-PACED = System("paced.py:task", 2, 1, "--sync bsp", rounds=3)
+PACED = System("paced.py:task", trainers=2, validators=1, options="--sync bsp", rounds=3)
 
 FAR = Distance(round_trip_s=0.08, bits_per_s=1e9)
 # In the warm-up, connections are opened, and the sender's window grows.

@@ -24,6 +24,7 @@ from bench.support.processes import iterate_all, marking, read_peak_bytes, read_
 from bench.support.system_usage import measure_usage
 from flobc.adapters.detached_processes import DetachedProcess, LocalServer
 from flobc.chain.local_system_directory import get_process
+from flobc.chain.validator_journal import CHECKPOINT_ROUNDS
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.launcher import HOST
 from flobc.ops.local.redis import start_redis
@@ -60,9 +61,10 @@ class System:
         trainers: The number of trainers.
         validators: The number of validators.
         options: Further options of ``flobc up``.
-        rounds: How many rounds are measured.
+        rounds: How many rounds are measured at least.
         warm_up_rounds: How many rounds before them are not.
         environment: Further variables of the services.
+        model_bytes: The size of the model, if it is so large that validators may store it only now and then.
     """
 
     task: str
@@ -70,8 +72,9 @@ class System:
     validators: int
     options: str
     rounds: int
-    warm_up_rounds: int = 2
+    warm_up_rounds: int = 1
     environment: Mapping[str, str] = field(default_factory=dict)
+    model_bytes: int = 0
 
 
 @dataclass(frozen=True)
@@ -186,12 +189,18 @@ def measure_rounds(system: System, setup: Setup) -> dict[str, float]:
     """
     rounds = setup.rounds or system.rounds
     first = system.warm_up_rounds
-    last = first + rounds
 
     with running_services(system, setup) as services:
         services.wait_for_height(first)
         cpu_before_s = services.measure_cpu_s()
         written_before_bytes = services.add_up("validator-0", read_written_bytes)
+
+        # If validators do not store the model in each round, the mean needs a whole period between two checkpoints.
+        services.wait_for_height(first + rounds)
+        written_bytes = services.add_up("validator-0", read_written_bytes) - written_before_bytes
+        if setup.rounds is None and written_bytes < rounds * system.model_bytes:
+            rounds = CHECKPOINT_ROUNDS
+        last = first + rounds
 
         services.wait_for_height(last)
         cpu_s = {role: (used_s - cpu_before_s[role]) / rounds for role, used_s in services.measure_cpu_s().items()}

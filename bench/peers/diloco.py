@@ -24,7 +24,7 @@ from torchft.local_sgd import DiLoCo
 
 HOST = "127.0.0.1"
 WARM_UP_ROUNDS = 2
-ROUNDS = 4
+ROUNDS = 3
 TENSOR_SIZE = 1_000_000
 """DiLoCo works tensor by tensor. Tensors of this size stay in the processor's cache, as those of a real model do."""
 

@@ -7,7 +7,8 @@ seeds: 3
 notes:
   - >
     The task is that of the experiment heterogeneity. "fedavg" is plain federated averaging with float32. All
-    other rows have the default rules, with joint scoring and Nesterov momentum. "sparse" sends 1 of 16 coordinates.
+    other rows have the default rules, with joint scoring and Nesterov momentum. "sparse" sends 1 of 16 coordinates in an
+    update, and 1 of 8 in a step.
     Bits are counted in both directions together.
 simulation:
   run: {task: "fashion-mnist:small", trainers: 10, validators: 4, rounds: 40, encryption: false}
@@ -66,7 +67,7 @@ answer:
     measure: bits_per_parameter
     of: {codec: sparse}
     over: data
-    at_most: 1.1
+    at_most: 1.5
   - claim: With AdamW and two classes at each trainer, signs are more accurate than sparse updates.
     part: adamw
     measure: settled_accuracy

@@ -21,7 +21,7 @@ import numpy as np
 
 from flobc.errors import LocalProtocolError, PayloadFault
 from flobc.learning.task_api.model_digest import compute_model_digest
-from flobc.learning.task_api.model_spec import build_step_coding
+from flobc.learning.task_api.model_spec import build_step_coding, get_update_codec
 from flobc.learning.task_api.task import Vector
 from flobc.node.masked_updates import apply_masked_sum, find_masked_coding, validate_masked
 from flobc.node.payload_encryption import PayloadReader
@@ -126,7 +126,8 @@ class UpdateEngine:
         self._reader = reader or PayloadReader(genesis)
         self.steps = build_step_coding(genesis)
         self.layout = self.steps.layout
-        self._coding = (self.layout, self.steps.codec, genesis.model.chunk_size)
+        self.codec = get_update_codec(genesis)
+        self._coding = (self.layout, self.codec, genesis.model.chunk_size)
         self._masked = find_masked_coding(genesis)
 
     def read(self, payload: Payload, recipients: Sequence[bytes] = ()) -> Sequence[bytes]:

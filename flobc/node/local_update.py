@@ -21,7 +21,7 @@ from flobc.learning.privacy.dp_sgd import Mechanism, train_privately
 from flobc.learning.privacy.secret_seed import SecretSeed
 from flobc.learning.task_api.calls import has_train_many
 from flobc.learning.task_api.capabilities import FeedbackTask, PartitionedTask, StatefulTask, has_capability
-from flobc.learning.task_api.model_spec import build_step_coding
+from flobc.learning.task_api.model_spec import build_step_coding, get_update_codec
 from flobc.learning.task_api.stopping import StopSignal, stoppable_by
 from flobc.learning.task_api.task import Examples, Task, TrainResult, TrainSettings, Vector
 from flobc.learning.task_api.unread_settings import requiring_reads
@@ -51,9 +51,8 @@ class UpdateCoding:
 
     def __init__(self, genesis: Genesis) -> None:
         self.genesis = genesis
-        steps = build_step_coding(genesis)
-        self.layout = steps.layout
-        self.codec = steps.codec
+        self.layout = build_step_coding(genesis).layout
+        self.codec = get_update_codec(genesis)
         self.chunk_size = genesis.model.chunk_size
         self.is_open = genesis.params.payloads == "open"
         self.masked = find_masked_coding(genesis)

@@ -32,7 +32,10 @@ _WEIGHT = (1 << 20) // _NUM_UPDATES
 def warm_up_trainer(genesis: Genesis) -> None:
     """Compile the kernels that encode an update and apply a step."""
     tiny_genesis, model = _shrink(genesis)
-    build_step_coding(tiny_genesis).apply(model, b"".join(_encode(tiny_genesis, model).chunks))
+    _encode(tiny_genesis, model)
+
+    coding = build_step_coding(tiny_genesis)
+    coding.apply(model, bytes(coding.size_bytes))  # in every codec, zeros encode a step that changes nothing
 
 
 def warm_up_validator(genesis: Genesis) -> None:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from flobc.adapters.kafka.topic_settings import SEGMENT_BYTES
 from flobc.chain.model_history import choose_interval
 from flobc.node.retention import FEWEST_STEPS, LINGERING_ROUNDS, PRUNING_STEPS, compute_updates_window_s
-from flobc.numerics.codecs.registry import Codec, get_codec
+from flobc.numerics.codecs.registry import Codec, get_codec, get_step_codec
 from flobc.numerics.optimizer_state import MOMENTS
 from flobc.preparation.codec_choice import choose_codec
 from flobc.protocol.params import ChainParams
@@ -117,13 +117,18 @@ class Deployment:
 
     @property
     def update_bytes(self) -> int:
-        """The size of an update with its header, and about that of a step."""
+        """The size of an update with its header."""
         return self.codec.count_bytes(self.parameters) + 400
+
+    @property
+    def step_bytes(self) -> int:
+        """The size of a step."""
+        return get_step_codec(self.codec).count_bytes(self.parameters)
 
     @property
     def steps_per_model(self) -> int:
         """How many steps are no larger than a model."""
-        return self.model_bytes // self.codec.count_bytes(self.parameters)
+        return self.model_bytes // self.step_bytes
 
     @property
     def interval(self) -> int:
@@ -171,7 +176,7 @@ def compute_redis_memory(chain: Deployment) -> float:
     intervals between snapshots.
     """
     entry_bytes = compute_block_bytes(chain) + compute_state_bytes(chain) + ENTRY_BYTES
-    models_bytes = 5 * chain.model_bytes + 2 * chain.served_state_bytes + 2 * chain.interval * chain.update_bytes
+    models_bytes = 5 * chain.model_bytes + 2 * chain.served_state_bytes + 2 * chain.interval * chain.step_bytes
     return chain.max_blocks * entry_bytes + models_bytes
 
 
@@ -182,7 +187,7 @@ def compute_redis_disk(chain: Deployment) -> float:
 
 def compute_full_redis_memory(chain: Deployment) -> float:
     """The least memory with which Redis continues: the first and the newest model, the next one, and two steps."""
-    return 3 * chain.model_bytes + 2 * chain.update_bytes
+    return 3 * chain.model_bytes + 2 * chain.step_bytes
 
 
 def compute_validator_disk(chain: Deployment) -> float:
@@ -190,7 +195,7 @@ def compute_validator_disk(chain: Deployment) -> float:
     updates = (chain.late_rounds + 1 + LINGERING_ROUNDS) * chain.trainers
     models = chain.late_rounds + 4  # earlier bases stay only if updates are scored alone
     steps = max(FEWEST_STEPS, chain.steps_per_model) + 1
-    return (updates + steps) * chain.update_bytes + models * chain.model_bytes + 3 * chain.state_bytes
+    return updates * chain.update_bytes + steps * chain.step_bytes + models * chain.model_bytes + 3 * chain.state_bytes
 
 
 def compute_trainer_disk(chain: Deployment) -> float:

@@ -17,7 +17,7 @@ COMPRESS_FROM = 500_000
 _BASE_PER_ADAPTER = 10
 """From this ratio on, an adapter in ``int16`` is smaller than the whole model in ``sign``."""
 _DENSITY_SHIFT = 3
-"""``sparse`` sends an eighth of the coordinates. With a sixteenth, a ResNet is over a point behind after ten rounds."""
+"""``sparse`` sends an eighth of the coordinates. With fewer, a ResNet is further behind after ten rounds."""
 
 
 @dataclass(frozen=True)

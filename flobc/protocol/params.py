@@ -342,7 +342,7 @@ class ChainParams:
     )
     density_shift: U8 = declare(
         4,
-        "share of the coordinates that the codec sparse sends: 0.5, 0.25 and so on",
+        "share of the coordinates in an update of the codec sparse: 0.5, 0.25 and so on; a step has twice as many",
         name="codec.density",
         minimum=1,
         maximum=8,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from flobc.learning.task_api.model_spec import build_step_coding
+from flobc.learning.task_api.model_spec import build_step_coding, count_encoded_bytes
 from flobc.node.masked_updates import find_masked_coding
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.parameter_fields import count_keys_bytes
@@ -39,9 +39,9 @@ def compute_traffic(genesis: Genesis, validators: int) -> Traffic:
     if masked_coding is not None:
         update_bytes = sum(masked_coding.chunk_bytes) + SCALAR_BYTES * len(genesis.trainers) * validators
     elif genesis.params.payloads == "encrypted":
-        update_bytes = step_bytes + count_keys_bytes(validators)
+        update_bytes = count_encoded_bytes(genesis) + count_keys_bytes(validators)
     else:
-        update_bytes = step_bytes
+        update_bytes = count_encoded_bytes(genesis)
 
     bits_per_parameter = 8 * (update_bytes + step_bytes) / genesis.model.size
     return Traffic(genesis.params.codec, update_bytes, step_bytes, round(bits_per_parameter, 4))

@@ -20,7 +20,6 @@ from flobc.adapters.memory_stores import MemoryPayloads
 from flobc.chain.model_history import ModelHistory
 from flobc.errors import DataError
 from flobc.node.model_download import ModelUpdater
-from flobc.ports.ledger_client import MAX_PAGE
 from flobc_trainer.update_spool import SavedModelFiles
 from tests.support.dialogue import digest
 from tests.support.memory_stores import MemoryStates
@@ -62,17 +61,17 @@ def update(chain: SteppedChain, addresses: list[str], folder: Path) -> list[tupl
     slow_except(
         [
             ("sparse", 1, 1),
-            ("sparse", 50, 50),
-            ("sparse", 63, 63),
-            ("sparse", 64, 0),
+            ("sparse", 30, 30),
+            ("sparse", 36, 36),
+            ("sparse", 37, 0),
             ("sparse", 5_000, 0),
             ("float32", 1, 1),
             ("sign", 3, 3),
             ("int16", 50, 0),
         ],
         ("sparse", 1, 1),
-        ("sparse", 63, 63),
-        ("sparse", 64, 0),
+        ("sparse", 36, 36),
+        ("sparse", 37, 0),
         ("sign", 3, 3),
     ),
 )
@@ -104,12 +103,16 @@ def test_blocks_without_a_step_cost_nothing(serve: Serve, tmp_path: Path) -> Non
     assert [form for form, _ in update(chain, [address], tmp_path)] == ["step"]
 
 
-def test_a_gap_of_more_than_one_page_of_headers_is_closed_by_its_steps(serve: Serve, tmp_path: Path) -> None:
-    chain = SteppedChain(density_shift=8)
+def test_a_gap_of_more_than_one_page_of_headers_is_closed_by_its_steps(
+    serve: Serve, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    page = 20
+    monkeypatch.setattr("flobc.node.model_download.MAX_PAGE", page)
+    chain = SteppedChain()
     address = serve(chain)
     update(chain, [address], tmp_path)
-    for number in range(MAX_PAGE + 10):
-        chain.grow(is_empty=0 < number < MAX_PAGE + 5)
+    for number in range(page + 10):
+        chain.grow(is_empty=0 < number < page + 5)
     assert [form for form, _ in update(chain, [address], tmp_path)] == ["step"] * 6
 
 

@@ -71,7 +71,7 @@ def test_the_measurements_in_a_block_are_those_that_the_spec_names(codec: str, r
     public = np.column_stack([parent, simulation.prepared.initial_model])
     engine = UpdateEngine(genesis, PayloadReader(genesis, ()))
     payloads = [engine.read(simulation.stores.payloads.get(item.update)) for item in block.body.decisions]
-    coding = (engine.layout, engine.steps.codec, genesis.model.chunk_size)
+    coding = (engine.layout, engine.codec, genesis.model.chunk_size)
     updates = [decode_update(chunks, *coding).update for chunks in payloads]
     settings = replace(simulation.prepared.settings.training, epochs=1, steps=None)
 

@@ -130,10 +130,10 @@ def test_a_block_cannot_name_another_step_or_residual() -> None:
 
 
 def test_a_step_changes_only_its_share_of_the_model() -> None:
-    """AGG-50."""
-    result = run(task="synthetic:parameters=8192", codec="sparse", rounds=1)
+    """AGG-50: twice the share of an update, because the trainers' entries differ."""
+    result = run(task="digits:mlp", codec="sparse", rounds=1)
     first = result.stores.models.get(result.state.genesis.initial_model)
-    assert np.count_nonzero(result.vector != first) == 8192 // 16
+    assert np.count_nonzero(result.vector != first) == -(-len(first) // 8)
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from flobc.learning.task_api.model_files import CONSTANT_PREFIX, FILE_PREFIX
 from flobc.learning.task_api.task import ModelInfo, TensorInfo
-from flobc.numerics.codecs.registry import get_codec
+from flobc.numerics.codecs.registry import Codec, get_codec, get_step_codec
 from flobc.numerics.codecs.signs import SignCodec
 from flobc.numerics.codecs.steps import StepCoding
 from flobc.numerics.flat_vectors import Layout
@@ -41,9 +41,19 @@ def build_layout(spec: ModelSpec) -> Layout:
     return Layout(trained, trained + spec.count("buffer"), spec.size)
 
 
+def get_update_codec(genesis: Genesis) -> Codec:
+    """Return the codec of a chain's updates. Their layout and their chunks are those of its steps."""
+    return get_codec(genesis.params.codec, genesis.params.density_shift)
+
+
 def build_step_coding(genesis: Genesis) -> StepCoding:
-    """Return the layout, the codec and the chunk size with which a chain's steps and updates are encoded."""
-    codec = get_codec(genesis.params.codec, genesis.params.density_shift)
+    """Return the layout, the codec and the chunk size with which a chain's steps are encoded."""
+    codec = get_step_codec(get_update_codec(genesis))
     head = genesis.model.count_head() if isinstance(codec, SignCodec) else 0  # AGG-35
     layout = replace(build_layout(genesis.model), head=head)
     return StepCoding(layout, codec, genesis.model.chunk_size)
+
+
+def count_encoded_bytes(genesis: Genesis) -> int:
+    """Return the size of every update of a chain, before its encryption."""
+    return replace(build_step_coding(genesis), codec=get_update_codec(genesis)).size_bytes

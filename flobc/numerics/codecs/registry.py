@@ -28,3 +28,15 @@ def get_codec(name: str, density_shift: int = DEFAULT_SHIFT) -> Codec:
     if name not in CODEC_NAMES:
         raise UsageError(f"There is no codec {name!r}; choose one of {', '.join(CODEC_NAMES)}.")
     return SparseCodec(density_shift) if name == "sparse" else _WITHOUT_OPTIONS[name]
+
+
+def get_step_codec(update_codec: Codec) -> Codec:
+    """Return the codec of a chain's steps (AGG-50).
+
+    Sparse updates have their entries at different coordinates, and the server's momentum adds those of earlier rounds.
+    So a step needs more entries than an update.
+
+    >>> get_step_codec(get_codec("sparse", 3)).shift, get_step_codec(get_codec("sign")).name
+    (2, 'sign')
+    """
+    return SparseCodec(max(1, update_codec.shift - 1)) if isinstance(update_codec, SparseCodec) else update_codec

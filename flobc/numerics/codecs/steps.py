@@ -1,7 +1,7 @@
 """Steps: the encoded change from one model of a chain to the next (AGG-50 to AGG-52).
 
 Theory of operation: the aggregation rule and the server optimiser give a *target* model. Validators encode the
-difference between the target and the parent with the chain's codec, like an update. The next model is *defined* as the
+difference between the target and the parent with a codec, like an update. The next model is *defined* as the
 parent plus this decoded step. So a node that has the parent gets the same model from the step alone, bit for bit. If
 the codec has error feedback, what it left out is the chain's residual, which enters the next step.
 """
@@ -50,7 +50,7 @@ class StepCoding:
 
     @property
     def size_bytes(self) -> int:
-        """The size of every step, which is also that of every update before its encryption."""
+        """The size of every step."""
         return self._ends[-1]
 
     @property

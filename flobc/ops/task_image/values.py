@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any
 
 from flobc.chain.model_history import choose_interval
-from flobc.numerics.codecs.registry import get_codec
+from flobc.numerics.codecs.registry import get_codec, get_step_codec
 from flobc.ops.capacity import show_quantity
 from flobc.ops.sizing import GIB, HEADROOM, LEDGER_MODELS, MIB, TRAINER_MODELS, VALIDATOR_MODELS
 from flobc.ops.task_image.trial import Measurement
@@ -37,8 +37,10 @@ def build_values(task: str, image: str, measured: Measurement, trainers: int) ->
     model_bytes = 4 * measured.parameters  # a parameter is a float32
     params = replace(ChainParams(), codec=measured.codec)
     params = choose_codec(params, measured.parameters).params  # assume the larger updates
-    update_bytes = get_codec(params.codec, params.density_shift).count_bytes(measured.parameters)
-    steps_bytes = 2 * choose_interval(model_bytes // max(update_bytes, 1)) * update_bytes
+    codec = get_codec(params.codec, params.density_shift)
+    update_bytes = codec.count_bytes(measured.parameters)
+    step_bytes = get_step_codec(codec).count_bytes(measured.parameters)
+    steps_bytes = 2 * choose_interval(model_bytes // max(step_bytes, 1)) * step_bytes
 
     tmp_size = show_quantity(max(2 * measured.tmp_bytes, GIB))
     # The genesis Job's /tmp is memory, and holds the first model.

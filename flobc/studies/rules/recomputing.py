@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flobc.learning.task_api.model_spec import build_step_coding
+from flobc.learning.task_api.model_spec import count_encoded_bytes
 from flobc.studies.rules.reports import Outcome
 from flobc.study_proof.records import Proposal
 from flobc.text.formatting import show_count, show_size
@@ -15,7 +15,7 @@ UPDATES = "updates"
 
 def count_update_bytes(proposal: Proposal) -> int:
     """Return the size of all updates, without their headers, if each invited site trains in each round."""
-    return proposal.rounds * len(proposal.trainers) * build_step_coding(proposal.genesis).size_bytes
+    return proposal.rounds * len(proposal.trainers) * count_encoded_bytes(proposal.genesis)
 
 
 def is_recomputed(proposal: Proposal) -> bool:

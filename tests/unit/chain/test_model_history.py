@@ -44,7 +44,7 @@ class Ledger:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("codec", "interval"), [("sparse", 63), ("int16", 16), ("float32", 16)])
+@pytest.mark.parametrize(("codec", "interval"), [("sparse", 36), ("int16", 16), ("float32", 16)])
 def test_only_steps_arrive_and_the_stores_stay_bounded(codec: str, interval: int) -> None:
     """AGG-53."""
     ledger = Ledger(codec)

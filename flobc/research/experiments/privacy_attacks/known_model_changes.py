@@ -167,7 +167,7 @@ def _read_update(engine: UpdateEngine, holdings: PartyView, update: bytes, opene
 
     chunk_size = engine.genesis.model.chunk_size
     try:
-        return decode_update(engine.read(payload), engine.layout, engine.steps.codec, chunk_size).update
+        return decode_update(engine.read(payload), engine.layout, engine.codec, chunk_size).update
     except (NotFoundError, PayloadFault):
         return None
 
