@@ -3,8 +3,6 @@
 # docs/operate/containers.md explains the build arguments and the design.
 # The targets without torch come first, because a builder without BuildKit builds every stage before its target.
 ARG BASE=python:3.11-slim
-# The processor for which kernels are compiled, as LLVM names it.
-ARG PROCESSOR=generic
 
 # uv installs extras of pyproject.toml into /opt/venv, with the versions and hashes of the lock file.
 # uv itself stays in this stage.
@@ -44,9 +42,6 @@ RUN python -m compileall -q --invalidation-mode unchecked-hash -x '/(site-packag
 RUN groupadd --gid 10001 flobc && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /tmp flobc && \
     install --directory --mode 1777 /data /chain && \
     printf '#!/bin/sh\nexec python -m flobc.cli.main "$@"\n' > /usr/local/bin/flobc && chmod 755 /usr/local/bin/flobc
-ARG PROCESSOR
-# numba uses compiled kernels only if it would compile for the same processor.
-ENV NUMBA_CPU_NAME=${PROCESSOR} NUMBA_CPU_FEATURES=""
 # Files outside the data volume are written to /tmp, so the root file system can be read-only.
 # torch asks for the user's name, and finds none for an id that the platform has assigned.
 ENV PATH=/opt/venv/bin:$PATH \
@@ -63,12 +58,14 @@ LABEL org.opencontainers.image.licenses="Apache-2.0"
 FROM installer AS ledger-packages
 RUN uv pip install -r pyproject.toml --extra kubernetes --extra s3 --extra services --extra tracing
 
-# Otherwise every new container would compile the same kernels.
+# Otherwise every new container would compile the same kernels. A node chooses those of its processor when it starts.
 FROM ledger-packages AS kernels
-ARG PROCESSOR
 COPY --from=library /app/flobc /app/flobc
-RUN NUMBA_CPU_NAME=${PROCESSOR} NUMBA_CPU_FEATURES="" PYTHONPATH=/app XDG_CACHE_HOME=/usr/local/share \
-      /opt/venv/bin/python -m flobc.ops.compile_kernels && \
+ENV PYTHONPATH=/app XDG_CACHE_HOME=/usr/local/share NUMBA_CPU_FEATURES=""
+RUN levels="$(/opt/venv/bin/python -m flobc.host.processor_levels)" && \
+    for level in $levels; do \
+      NUMBA_CPU_NAME="$level" /opt/venv/bin/python -m flobc.ops.compile_kernels || exit 1; \
+    done && \
     chmod -R a+rX /usr/local/share/flobc
 
 FROM runtime AS ledger

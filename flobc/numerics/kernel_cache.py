@@ -6,7 +6,7 @@ name depends on the source code of this whole package. A file gets its checksum 
 Damage before that moment is not noticed.
 
 An image brings compiled kernels in a shared data folder. numba uses only a folder that it can write, so a new cache
-starts as a copy of them.
+starts as a copy of them. They are compiled for a few classes of processors, of which the best usable one is chosen.
 """
 
 from __future__ import annotations
@@ -16,12 +16,14 @@ import functools
 import hashlib
 import json
 import logging
+import os
 import shutil
 import tempfile
 from contextlib import suppress
 from pathlib import Path
 
 from flobc.host.cache_directory import get_cache, list_shared_folders
+from flobc.host.processor_levels import list_processor_levels
 
 _CODE_SUFFIX = ".nbc"
 _INDEX_SUFFIX = ".nbi"
@@ -35,10 +37,12 @@ def open_kernel_cache() -> Path | None:
     """Return the folder for compiled kernels, or None if it cannot be written.
 
     The folder's name depends on this package's source code. It is created if needed, and damaged files are removed, now
-    and again when the process exits.
+    and again when the process exits. If an image has kernels, this also sets numba's processor in the environment.
     """
     sources = b"".join(path.read_bytes() for path in sorted(Path(__file__).parent.rglob("*.py")))
-    name = Path("kernels", hashlib.sha256(sources).hexdigest()[:16])
+    version = hashlib.sha256(sources).hexdigest()[:16]
+    processor = os.environ.get("NUMBA_CPU_NAME") or _choose_processor(version)
+    name = _name_folder(version, processor)
 
     try:
         folder = get_cache() / name
@@ -54,6 +58,22 @@ def open_kernel_cache() -> Path | None:
 
     atexit.register(_check_at_exit, folder)
     return folder
+
+
+def _name_folder(version: str, processor: str | None) -> Path:
+    return Path("kernels", version if processor is None else f"{version}-{processor}")
+
+
+def _choose_processor(version: str) -> str | None:
+    """Let numba use the best installed kernels that run on this machine, and return their processor, if there are any.
+
+    numba loads a kernel only if it would compile it for the same processor. By default, that is the exact model.
+    """
+    for processor in list_processor_levels():
+        if any((shared / _name_folder(version, processor)).is_dir() for shared in list_shared_folders()):
+            os.environ.update(NUMBA_CPU_NAME=processor, NUMBA_CPU_FEATURES="")
+            return processor
+    return None
 
 
 def _create(folder: Path, originals: list[Path]) -> None:

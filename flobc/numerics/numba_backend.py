@@ -22,6 +22,7 @@ def build_dispatcher(function: Callable[..., Any]) -> Any:
     """Return numba's form of a kernel, which compiles it or loads it from the cache."""
     folder = open_kernel_cache()
     config: Any = numba.config
+    config.reload_config()  # opening the cache may have chosen the processor
 
     # numba reads this setting when it decorates a function. Other users of numba in this process keep their folder.
     previous = config.CACHE_DIR

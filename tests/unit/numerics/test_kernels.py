@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from flobc.host.processor_levels import list_processor_levels
+
 pytestmark = pytest.mark.slow
 
 CONSTANT = 1234.5678
@@ -28,13 +30,13 @@ COMPILED = [str(CONSTANT), "compiled"]
 LOADED = [str(CONSTANT), "loaded"]
 
 
-def run_kernel(folder: Path) -> subprocess.CompletedProcess[str]:
+def run_kernel(folder: Path, **variables: str) -> subprocess.CompletedProcess[str]:
     """Call a kernel in a new process, whose cache is ``folder / "cache"``."""
     program = folder / "program.py"
     if not program.exists():
         program.write_text(PROGRAM)
     folders = {"XDG_CACHE_HOME": str(folder / "cache"), "XDG_DATA_DIRS": f"{folder / 'missing'}:{folder / 'share'}"}
-    environment = {**os.environ, **folders, "NUMBA_CACHE_DIR": ""}
+    environment = {**os.environ, **folders, "NUMBA_CACHE_DIR": "", **variables}
     return subprocess.run([sys.executable, program], env=environment, check=True, capture_output=True, text=True)
 
 
@@ -74,6 +76,16 @@ def test_a_new_cache_starts_with_the_kernels_of_an_image_unless_they_are_damaged
     (code,) = shared.rglob("*.nbc")
     code.write_bytes(code.read_bytes().replace(struct.pack("d", CONSTANT), struct.pack("d", 7.0)))
     assert run_kernel(tmp_path).stdout.split() == COMPILED
+
+
+def test_a_process_uses_the_fastest_kernels_of_an_image_that_run_on_its_processor(tmp_path: Path) -> None:
+    for level in list_processor_levels():
+        run_kernel(tmp_path, NUMBA_CPU_NAME=level, NUMBA_CPU_FEATURES="")
+    (tmp_path / "cache").rename(tmp_path / "share")
+
+    assert run_kernel(tmp_path).stdout.split() == LOADED
+    (used,) = (tmp_path / "cache" / "flobc" / "kernels").iterdir()
+    assert used.name.endswith(list_processor_levels()[0])
 
 
 def test_without_a_writable_cache_there_is_a_warning_and_no_file(tmp_path: Path) -> None:
