@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
 from flobc.adapters.filesystem.stores import MAX_BLOCK_BYTES, FileModels, FileSteps
 from flobc.errors import DataError, PayloadFault, RemoteProtocolError
-from flobc.host.process_memory import FLOAT32_BYTES
 from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.node.retention import CHECKPOINT_ROUNDS, is_large
 from flobc.protocol.blocks import Block, Header
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import Genesis, get_chain_id
@@ -28,19 +28,10 @@ from flobc.protocol.params import ChainParams
 if TYPE_CHECKING:
     from flobc.learning.task_api.task import Vector
 
-LARGEST_SMALL_BYTES = 1 << 24
-"""Vectors up to this size are stored in every round, which takes no longer than flushing the round's updates."""
-CHECKPOINT_ROUNDS = 16
-"""A checkpoint follows after at most this many rounds. Reading keys change as often, which needs one anyway."""
 LATE_ROUNDS = 3
 """A validator that is late by up to this many blocks computes their vectors, instead of fetching them."""
 
 logger = logging.getLogger(__name__)
-
-
-def has_large_vectors(genesis: Genesis) -> bool:
-    """Return whether the nodes of a chain keep their vectors in memory, and store them rarely."""
-    return FLOAT32_BYTES * genesis.model.size > LARGEST_SMALL_BYTES
 
 
 @dataclass(frozen=True)
@@ -65,7 +56,7 @@ class Journal:
 
     def __init__(self, directory: Path, genesis: Genesis) -> None:
         self._folder = directory / "journal"
-        self._has_files = has_large_vectors(genesis)
+        self._has_files = is_large(genesis.model.size)
         # Only a validator that is far behind, or that cannot write its checkpoint, reaches this limit.
         self._max_rounds = 2 * CHECKPOINT_ROUNDS if self._has_files else LATE_ROUNDS
         self._lock = threading.Lock()

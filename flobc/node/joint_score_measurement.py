@@ -42,6 +42,7 @@ from flobc.node.reference_data import ReferenceData
 from flobc.node.seeds import derive_seed
 from flobc.numerics.directions import Direction, Reference, build_zero_direction, find_direction, sketch_sum
 from flobc.numerics.numba_support import Float64s
+from flobc.numerics.spare_arrays import allocate
 from flobc.numerics.thread_pool import spread
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import encode_loss
@@ -71,7 +72,7 @@ class References:
     """Trains models on one validator's shard. A round's model is the next parent, so the last results are kept.
 
     Args:
-        engine: Has the task.
+        engine: Has the task, and holds the directions between their uses.
         shard: The validator's examples, on which it trains.
         evaluated: The part of the shard on which it measures losses.
         public: Removes what is public from a reference.
@@ -177,8 +178,10 @@ class References:
         if self._constant_loss is not None:
             return self._constant_loss
 
-        constant_model = parent.copy()
-        constant_model[: self._engine.coding.layout.trained] = 0
+        trained = self._engine.coding.layout.trained
+        constant_model = allocate(len(parent), np.float32)
+        constant_model[:trained] = 0
+        constant_model[trained:] = parent[trained:]
         try:
             with np.errstate(all="ignore"):  # a task may divide by a norm
                 loss = evaluate_many(self._engine.task, [constant_model], self._evaluation_examples)[0].loss
@@ -206,7 +209,7 @@ class References:
         seed = derive_seed(0, "reference", (start.digest + start.height.to_bytes(8)).hex())
         try:
             sample = self.data.draw(self._count_reference_examples(), seed)
-            return self._train_within_budget(start.model, sample, whole_round, seed)
+            return self._engine.hold(self._train_within_budget(start.model, sample, whole_round, seed))
         except (TransientError, WorkerDied):
             raise
         except Exception as error:  # a user's task may raise anything; the losses still count, and the round continues
@@ -248,10 +251,11 @@ class References:
         if has_capability(self._engine.task, ProcessTask) and settings.steps:
             settings = replace(settings, steps=count_reference_steps(settings.steps, settings.validation_examples))
 
-        if self._sample_size is None:
+        task = self._engine.task
+        is_own_pass = _has_own_loop(task) and not has_capability(task, PartitionedTask)
+        if self._sample_size is None and not is_own_pass:
             return self._train_on_shard(model, shard, settings, whole_round, seed)
-        sample = sample_evenly(shard, min(self._sample_size, REFERENCE_EXAMPLES), seed)
-        return self._train_once(model, sample, settings, seed)
+        return self._train_once(model, sample_evenly(shard, self._count_reference_examples(), seed), settings, seed)
 
     def _train_on_shard(
         self, model: Vector, shard: Examples, settings: TrainSettings, whole_round: TrainSettings, seed: int

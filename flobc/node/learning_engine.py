@@ -224,7 +224,11 @@ class LearningEngine:
         self._load_payload = load_payload
 
         self._saves_memory = saves_memory
-        self._state_memory = StateMemory.NONE if overwrites_state else StateMemory.NEW
+        self._state_memory = StateMemory.NEW
+        if overwrites_state:
+            self._state_memory = StateMemory.NONE
+        elif saves_memory:  # the store then has the state in files, so each read gives a copy or a read-only array
+            self._state_memory = StateMemory.OLD
         self.assessing: AbstractContextManager[object] = threading.Lock() if saves_memory else nullcontext()
 
         # Caches of vectors, by digest.
@@ -243,6 +247,10 @@ class LearningEngine:
         # Caches of whole rounds. Validators in one process are at nearly the same pass, so only the newest one is kept.
         self._built = ByteBoundedMemo[Aggregated](0, lambda _: 1, minimum=1)
         self._results = ByteBoundedMemo[RoundResult](4096, lambda result: 32 + len(result.shares))
+
+    def hold(self, direction: Direction) -> Direction:
+        """Return a direction in the form in which it waits for its next use."""
+        return replace(direction, mantissas=move_to_file(direction.mantissas)) if self._saves_memory else direction
 
     def get_model(self, digest: bytes) -> Vector:
         """Return the certified model with this digest, of shape (D,).
@@ -332,6 +340,9 @@ class LearningEngine:
         """
         with spread():
             products = self._updates.multiply(headers, self._read_update, reference)
+        for direction in reference.directions:
+            release(direction.mantissas)
+
         lengths = reference.length * np.array([[header.norm] for header in headers], np.float64) / 2**NORM_BITS
         cosines: Float64s = np.divide(products, lengths, out=np.zeros_like(products), where=lengths > 0)
         return cosines
@@ -404,12 +415,8 @@ class LearningEngine:
 
         aggregated = self.build_round(closed.params, closed.body, parent, restart=restart)
         self._built.clear()
-
-        result = aggregated.result
-        if self._steps is not None and result.model_step is not None:
-            self._steps.put(result.model_step, aggregated.step)
         self._store_vectors(aggregated)
-        return result
+        return aggregated.result
 
     def advance(self, closed: ClosedRound, parent: Header) -> RoundResult:
         """Store all vectors of a certified round, and return its result. The parent's vectors may be lost afterwards.
@@ -419,17 +426,14 @@ class LearningEngine:
         result = self.aggregate(closed, parent)
         inputs = get_inputs(closed.body)
         state = get_optimizer_state(closed.params, parent, restart=closed.template.restart)
-        if self._state_memory is StateMemory.NEW or not inputs or state is None:
+        if self._state_memory is not StateMemory.NONE or not inputs or state is None:
             return result
 
         # The vectors leave the store before they change. The new model leaves too, so that its memory is used again.
         vectors = {digest: self.load_model(digest) for digest in parent.vectors}
         self.release_vectors(frozenset())
 
-        def load(digest: bytes) -> Vector:
-            is_shared = parent.vectors.count(digest) > 1  # for example, a moment and a residual of zeros
-            return vectors[digest].copy() if is_shared else vectors[digest]
-
+        load = partial(_load_unshared, vectors.__getitem__, parent)
         sources = Sources(self._read_update, load, closed.body.unmasking, round=(closed.body, parent))
         with inline():  # no node waits for this, so the other cores stay free for those that fetch the step
             aggregated = self._updates.aggregate(
@@ -477,7 +481,7 @@ class LearningEngine:
     def build_round(
         self, params: ChainParams, body: Body, parent: Header, *, restart: bool, sums: PartialSums | None = None
     ) -> Aggregated:
-        """Return the model that a round's updates make, and store nothing.
+        """Return the model that a round's updates make. Only its step is stored, and the result does not have it.
 
         The last pass of joint scoring has the same inputs as the block, so the block's model is computed only once.
 
@@ -503,7 +507,7 @@ class LearningEngine:
             state = get_optimizer_state(params, parent, restart=restart)
             sources = Sources(
                 read=self._read_update,
-                load=self.load_model,
+                load=partial(_load_unshared, self.load_model, parent),
                 unmasking=body.unmasking,
                 partial=sums,
                 round=(body, parent),
@@ -512,6 +516,10 @@ class LearningEngine:
                 aggregated = self._updates.aggregate(
                     params, inputs, parent_model, state, sources, state_memory=self._state_memory
                 )
+
+            if self._steps is not None and aggregated.result.model_step is not None:
+                self._steps.put(aggregated.result.model_step, aggregated.step)
+            aggregated = replace(aggregated, step=b"")
             if not self._saves_memory:
                 return aggregated
 
@@ -544,6 +552,11 @@ class LearningEngine:
         self._checked.drop(lambda key: key in updates)
         self._faults.drop(lambda key: key in updates)
         self._readable.drop(lambda key: key in updates)
+
+
+def _load_unshared(load: Callable[[bytes], Vector], parent: Header, digest: bytes) -> Vector:
+    """Return a vector of a block, as a copy if the block has it twice, such as a moment and a residual of zeros."""
+    return load(digest).copy() if parent.vectors.count(digest) > 1 else load(digest)
 
 
 def _compute_round_key(inputs: Sequence[WeightedUpdate], parent: Header, restart: bool) -> bytes:

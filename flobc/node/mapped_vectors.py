@@ -6,19 +6,20 @@ import mmap
 import tempfile
 
 import numpy as np
+import numpy.typing as npt
 
-from flobc.learning.task_api.task import Vector
+from flobc.numerics.numba_support import Scalar
 
 
-def move_to_file(vector: Vector) -> Vector:
+def move_to_file(vector: npt.NDArray[Scalar]) -> npt.NDArray[Scalar]:
     """Return a read-only copy of a vector in a temporary file, which exists as long as the copy."""
     with tempfile.TemporaryFile(prefix="flobc-") as file:
         file.write(vector.data)
         file.flush()
-        return np.memmap(file, np.float32, "r")
+        return np.memmap(file, vector.dtype, "r")
 
 
-def release(vector: Vector) -> None:
+def release(vector: npt.NDArray[Scalar]) -> None:
     """Free the memory in which a vector of ``move_to_file`` was read. It can be read again."""
     if isinstance(vector.base, mmap.mmap):
         vector.base.madvise(mmap.MADV_DONTNEED)

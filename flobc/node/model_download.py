@@ -20,6 +20,7 @@ from flobc.errors import DataError, PayloadFault
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_spec import build_step_coding
 from flobc.learning.task_api.task import Vector
+from flobc.node.retention import is_large
 from flobc.ports.ledger_client import MAX_PAGE, LedgerPeer
 from flobc.ports.step_prefetch import StepPrefetch, fetch_step
 from flobc.protocol.blocks import Header, compute_header_digest
@@ -82,6 +83,7 @@ class ModelUpdater:
         self._coding = build_step_coding(genesis)
 
         self._lock = threading.Lock()
+        self._saving = threading.Lock()
         self._prefetch: StepPrefetch | None = None
         self._newest = self._load()
         self._saved_height = None if self._newest is None else self._newest.header.height
@@ -105,7 +107,10 @@ class ModelUpdater:
                 self._prefetch = None  # frees the step
             self._newest = _BlockModel(head, model)
             if self._saved_height is None or abs(head.height - self._saved_height) >= SAVE_BLOCKS:
-                self.save()
+                if is_large(len(model)):  # so that the training does not wait for the disk
+                    threading.Thread(target=self.save, name="flobc-save").start()
+                else:
+                    self.save()
             return model
 
     def prefetch_step(self, parent: Header, digest: bytes) -> None:
@@ -121,15 +126,16 @@ class ModelUpdater:
 
     def save(self) -> None:
         """Store the newest model, unless it is stored. A failure is only logged."""
-        newest = self._newest
-        if self._saved is None or newest is None or newest.header.height == self._saved_height:
-            return
+        with self._saving:
+            newest = self._newest
+            if self._saved is None or newest is None or newest.header.height == self._saved_height:
+                return
 
-        self._saved_height = newest.header.height
-        try:
-            self._saved.save(newest.header, newest.model)
-        except OSError as error:
-            logger.warning("Cannot store the model (%s), so a restart fetches all of it; free disk space.", error)
+            self._saved_height = newest.header.height
+            try:
+                self._saved.save(newest.header, newest.model)
+            except OSError as error:
+                logger.warning("Cannot store the model (%s), so a restart fetches all of it; free disk space.", error)
 
     def _load(self) -> _BlockModel | None:
         """Return the model that was saved before a restart, or None if it is missing, damaged or not its header's."""

@@ -20,6 +20,15 @@ PRUNING_STEPS = 8
 """A ledger deletes an eighth of the kept blocks at a time."""
 LONGEST_ROUND_PERIODS = 2
 """A round that decides updates lasts at most this many periods (SYNC, ``decide``)."""
+LARGEST_SMALL_SIZE = 1 << 22
+"""Vectors of up to this many numbers are stored in every round, which takes about as long as flushing its updates."""
+CHECKPOINT_ROUNDS = 16
+"""A validator stores larger vectors after at most this many rounds. Each change of reading keys needs that too."""
+
+
+def is_large(size: int) -> bool:
+    """Return whether nodes keep vectors of this many numbers in memory, and store them rarely (ADR 113)."""
+    return size > LARGEST_SMALL_SIZE
 
 
 def compute_updates_window_s(sync: SyncParams) -> float | None:

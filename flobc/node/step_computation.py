@@ -8,6 +8,7 @@ Tiles are independent, so the result does not depend on the number of threads.
 from __future__ import annotations
 
 import enum
+import io
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -69,18 +70,21 @@ def compute_step(
     old_state = _list_state(coding, optimizer)
     new_state = [] if memory is StateMemory.NONE else [_find_memory(vector, size, memory) for vector in old_state]
 
-    def compute_tile(tile: tuple[int, int]) -> tuple[bytes, list[list[bytes]]]:
+    def compute_tile(tile: tuple[int, int]) -> list[list[bytes]]:
         start, stop = tile
         encoded, state_parts = _take_step(coding, parent, plain, optimizer, start, stop)
+        step_bytes[coding.find_bytes(start, stop)] = encoded
         for vector, part in zip(new_state, state_parts, strict=False):  # there are no vectors without memory
             vector[start:stop] = part
-        return encoded, [hash_chunks(part, coding.chunk_size) for part in (plain[start:stop], *state_parts)]
+        return [hash_chunks(part, coding.chunk_size) for part in (plain[start:stop], *state_parts)]
 
-    pieces, leaves_by_tile = zip(*for_each(split_into_tiles(size, coding.chunk_size), compute_tile), strict=True)
+    step = io.BytesIO(bytes(coding.size_bytes))  # unlike a bytearray, it gives bytes without a copy
+    with step.getbuffer() as step_bytes:
+        leaves_by_tile = for_each(split_into_tiles(size, coding.chunk_size), compute_tile)
     model, *digests = map(_compute_root, zip(*leaves_by_tile, strict=True))
 
     vectors = dict(zip(digests, new_state, strict=False)) | {model: plain}
-    return Step(b"".join(pieces), model, _describe_state(optimizer, digests), vectors)
+    return Step(step.getvalue(), model, _describe_state(optimizer, digests), vectors)
 
 
 def _list_state(coding: StepCoding, optimizer: LoadedOptimizer | None) -> list[Vector | None]:

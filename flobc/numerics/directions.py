@@ -17,7 +17,7 @@ from typing import TypeAlias
 import numpy as np
 import numpy.typing as npt
 
-from flobc.numerics.numba_support import Float32s, Float64s, kernel
+from flobc.numerics.numba_support import Float32s, Float64s, kernel, read_only
 from flobc.numerics.sketches import Sketcher, remove_span
 from flobc.numerics.spare_arrays import allocate
 from flobc.numerics.thread_pool import for_each, split_into_tiles
@@ -89,7 +89,7 @@ def add_up(directions: Sequence[Direction], start: int, stop: int) -> Float32s:
     """Return the coordinates ``[start, stop)`` of the sum of some directions. Those beyond their size are 0."""
     total = np.zeros(stop - start, np.float32)
     for direction in directions:
-        _add_part(direction.mantissas[start:stop], direction.units, start, total)
+        _add_part(read_only(direction.mantissas[start:stop]), direction.units, start, total)
     return total
 
 
@@ -113,13 +113,14 @@ class Reference:
         public_sketches: The sketches of the public directions, or None if they are not known.
 
     Attributes:
+        directions: The argument of this name.
         length: The length of the sum.
     """
 
     def __init__(
         self, directions: Sequence[Direction], sketcher: Sketcher, public_sketches: Sequence[Float32s] | None
     ) -> None:
-        self._directions = directions
+        self.directions = directions
         self._sketcher = sketcher
         sketch, self.length = sketch_sum(directions, sketcher)
 
@@ -128,7 +129,7 @@ class Reference:
 
     def read(self, start: int, stop: int) -> list[Float32s]:
         """Return the coordinates ``[start, stop)`` of the sum, and of its new part if that is known. Thread-safe."""
-        total = add_up(self._directions, start, stop)
+        total = add_up(self.directions, start, stop)
         if self._new_sketch is None:
             return [total]
         return [total, self._sketcher.expand(self._new_sketch, start, stop)]

@@ -17,8 +17,8 @@ from flobc.numerics.numba_support import Scalar
 
 SMALLEST_BYTES = 1 << 25
 """The allocator itself reuses smaller arrays."""
-_SPARES_PER_SIZE = 2
-"""In each round, a trainer replaces two vectors: its model and its residual."""
+_SPARES_PER_SIZE = 3
+"""In each round, a trainer replaces three vectors: its model, the trained one and its residual."""
 
 _spares: defaultdict[int, deque[memoryview]] | None = None
 

@@ -10,7 +10,14 @@ from dataclasses import dataclass
 
 from flobc.adapters.kafka.topic_settings import SEGMENT_BYTES
 from flobc.chain.model_history import choose_interval
-from flobc.node.retention import FEWEST_STEPS, LINGERING_ROUNDS, PRUNING_STEPS, compute_updates_window_s
+from flobc.node.retention import (
+    CHECKPOINT_ROUNDS,
+    FEWEST_STEPS,
+    LINGERING_ROUNDS,
+    PRUNING_STEPS,
+    compute_updates_window_s,
+    is_large,
+)
 from flobc.numerics.codecs.registry import Codec, get_codec, get_step_codec
 from flobc.numerics.optimizer_state import MOMENTS
 from flobc.preparation.codec_choice import choose_codec
@@ -191,10 +198,19 @@ def compute_full_redis_memory(chain: Deployment) -> float:
 
 
 def compute_validator_disk(chain: Deployment) -> float:
-    """A validator's disk: the updates of three rounds, four models, three states of the optimiser, and its steps."""
-    updates = (chain.late_rounds + 1 + LINGERING_ROUNDS) * chain.trainers
-    models = chain.late_rounds + 4  # earlier bases stay only if updates are scored alone
-    steps = max(FEWEST_STEPS, chain.steps_per_model) + 1
+    """A validator's disk: the updates of three rounds, four models, three states of the optimiser, and its steps.
+
+    Above 4 million weights, it has another model, and the updates and steps since its checkpoint: those of 16 rounds,
+    or fewer if they are larger than the model and the optimiser's state.
+    """
+    journal_rounds = 0
+    if is_large(chain.parameters):
+        round_bytes = chain.trainers * chain.update_bytes
+        journal_rounds = min(CHECKPOINT_ROUNDS, (chain.model_bytes + chain.state_bytes) // round_bytes + 1)
+
+    updates = (chain.late_rounds + 1 + max(LINGERING_ROUNDS, journal_rounds)) * chain.trainers
+    models = chain.late_rounds + 4 + bool(journal_rounds)  # earlier bases stay only if updates are scored alone
+    steps = max(FEWEST_STEPS, chain.steps_per_model, journal_rounds) + 1
     return updates * chain.update_bytes + steps * chain.step_bytes + models * chain.model_bytes + 3 * chain.state_bytes
 
 

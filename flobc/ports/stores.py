@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from abc import abstractmethod
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeVar, overload
@@ -115,8 +115,22 @@ class LazyChunks(Sequence[bytes]):
         return self.load(indices) if isinstance(indices, int) else [self.load(position) for position in indices]
 
 
+class LazyVector(ABC):
+    """A vector that is read piece by piece, so that serving it takes no copy in memory.
+
+    Attributes:
+        size: How many numbers it has.
+    """
+
+    size: int
+
+    @abstractmethod
+    def read(self, start: int, count: int) -> bytes:
+        """Return at most ``count`` bytes of the vector as little-endian float32, from byte ``start`` on."""
+
+
 MAX_MODEL_BYTES = 1 << 32
-"""Longest model or payload that stores and peers read. A node holds about ten copies of it."""
+"""Longest model or payload that stores and peers read. A node holds about six copies of it."""
 
 
 @dataclass(frozen=True)

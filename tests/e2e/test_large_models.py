@@ -74,6 +74,7 @@ def adam(**length):
     ("settings", "given", "size"),
     [
         (adam(steps=80), {}, 80),
+        (adam(steps=800), {}, 128),
         (adam(steps=10), {}, 24),
         (adam(epochs=3), {}, 64),
         (adam(steps=80), {"validation_examples": 200}, 200),
@@ -89,6 +90,13 @@ def test_a_small_model_has_no_budget():
     task = Counting(adam(), frozen=1000)
     assert "sample" not in train(task)
     assert (task.trainings, task.evaluations) == ({300: 6}, {300})
+
+
+def test_the_own_loop_of_a_small_model_takes_one_pass_in_a_long_round():
+    """JOINT-3."""
+    task = Counting(adam(steps=800), frozen=1000, has_own_loop=True)
+    train(task)
+    assert task.trainings == {304: 3}  # the whole shard, in batches of 8
 
 
 def test_a_loop_that_accumulates_more_batches_than_the_sample_has_still_scores(caplog):
@@ -134,6 +142,7 @@ class Script(Partitioned):
         ({}, 4),
         ({"steps": 5}, 2),
         ({"steps": 47}, 5),
+        ({"steps": 800}, 16),
         ({"validation_examples": 73}, 10),
         ({"validation_examples": 800}, 20),
     ],

@@ -12,7 +12,7 @@ from typing import IO, TYPE_CHECKING, ClassVar
 
 from flobc.adapters.filesystem.atomic_files import RecycledFiles, measure_open, read_regular, write_atomically
 from flobc.errors import DataError, RemoteProtocolError
-from flobc.ports.stores import MAX_MODEL_BYTES, LazyChunks, Payload, require_sealing
+from flobc.ports.stores import MAX_MODEL_BYTES, LazyChunks, LazyVector, Payload, require_sealing
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
 from flobc.protocol.encoding import decode, encode
@@ -186,6 +186,19 @@ class StoredChunks(LazyChunks):
         return os.pread(self._descriptor, length, offset)
 
 
+class StoredVector(LazyVector):
+    """A vector of ``size`` numbers in a ``file``, which stays open and locked as for ``StoredChunks``."""
+
+    def __init__(self, file: IO[bytes], size: int) -> None:
+        self.size = size
+        self._descriptor = os.dup(file.fileno())
+        weakref.finalize(self, os.close, self._descriptor)
+
+    def read(self, start: int, count: int) -> bytes:
+        """Return at most ``count`` bytes of the file, from byte ``start`` on."""
+        return os.pread(self._descriptor, count, start)
+
+
 class FilePayloads:
     """One file per update: the header's record and the chunks, each preceded by its length.
 
@@ -315,6 +328,23 @@ class FileModels(_DigestFiles):
             _require_whole_numbers(size_bytes, path)
             # Directly into the array, because a copy of a large model would double the memory.
             return np.fromfile(file, "<f4", size_bytes // 4).astype(np.float32, copy=False)
+
+    def open(self, digest: bytes) -> StoredVector | None:
+        """Return a model that is read only piece by piece, or None. It fails like ``get``."""
+        path = self._path(digest)
+        file = self._files.open(path)
+        if file is None:
+            return None
+
+        with file:
+            size_bytes = measure_open(file, path, self._limit_bytes)
+            _require_whole_numbers(size_bytes, path)
+            return StoredVector(file, size_bytes // 4)
+
+    def put_pieces(self, digest: bytes, model: LazyVector) -> None:
+        """Store a model of which only one piece at a time is in memory."""
+        pieces = (model.read(start, _LARGE_BYTES) for start in range(0, 4 * model.size, _LARGE_BYTES))
+        write_atomically(self._path(digest), pieces, fsync=self._fsync)
 
     def get_encoded(self, digest: bytes) -> memoryview | None:
         """Return the contents of a model's file, or None. It fails like ``get``."""

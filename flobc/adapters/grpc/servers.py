@@ -34,7 +34,7 @@ from flobc.adapters.grpc.servicers import BlobServicer, GetCheckpoint
 from flobc.adapters.grpc.streaming import SERVER_OPTIONS
 from flobc.adapters.grpc.stubs import BLOBS, add_service
 from flobc.errors import UsageError
-from flobc.ports.stores import PayloadStore, Readable
+from flobc.ports.stores import LazyVector, PayloadStore, Readable
 from flobc.ports.telemetry import NO_PEER_REPORTS, NO_TRACES, SILENCE, Meter, PeerReports, Tracer
 from flobc.protocol.genesis import Genesis
 
@@ -210,7 +210,7 @@ class BlobServer(ServiceServer):
         self,
         genesis: Genesis,
         payloads: PayloadStore,
-        models: Readable[Vector],
+        models: Readable[Vector | LazyVector],
         tls: TlsSettings | None = None,
         meter: Meter = SILENCE,
         tracer: Tracer = NO_TRACES,

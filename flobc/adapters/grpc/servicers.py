@@ -25,7 +25,7 @@ from flobc.adapters.grpc.streaming import (
     send_object,
     send_step,
 )
-from flobc.ports.stores import PayloadStore, Readable
+from flobc.ports.stores import LazyVector, PayloadStore, Readable
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.log_checkpoint import Checkpoint
@@ -69,7 +69,7 @@ class BlobServicer:
         self,
         genesis: Genesis,
         payloads: PayloadStore,
-        models: Readable[Vector],
+        models: Readable[Vector | LazyVector],
         steps: Readable[bytes] | None,
         get_checkpoint: GetCheckpoint,
         may_read: Callable[[bytes, bytes], bool],
@@ -78,8 +78,8 @@ class BlobServicer:
         self._checkpoints = EncodedCheckpoints(get_checkpoint)
         self._may_read = may_read
         self._payloads = SharedReads(payloads.get)
-        self._models = SharedReads(models.get)
-        self._steps = SharedSteps(steps)
+        self._models = SharedReads["Vector | LazyVector"](models.get)
+        self._steps = SharedSteps(steps, keeps_last=False)  # only a few ledgers ask
 
     @answering
     async def GetPayload(self, request: blobs_pb2.GetPayloadRequest, context: grpc.aio.ServicerContext) -> None:

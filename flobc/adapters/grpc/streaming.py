@@ -17,7 +17,7 @@ import numpy as np
 from flobc.adapters.grpc.fair_shares import ShareExceeded, hold_memory, run_in_turn, start_in_turn
 from flobc.adapters.grpc.generated import pieces_pb2
 from flobc.errors import DataError, FlobcError, NotFoundError, RemoteProtocolError, TransientError, UsageError
-from flobc.ports.stores import MAX_MODEL_BYTES, BlockStore, Readable
+from flobc.ports.stores import MAX_MODEL_BYTES, BlockStore, LazyVector, Readable
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.encoding import encode
 
@@ -210,7 +210,7 @@ async def send_object(context: grpc.aio.ServicerContext, response: Callable[...,
 async def send_model(
     context: grpc.aio.ServicerContext,
     response: Callable[..., Any],
-    model: Vector,
+    model: Vector | LazyVector,
     contents: pieces_pb2.ModelContents,
     first: int,
     *,
@@ -221,10 +221,14 @@ async def send_model(
     await _require_size(context, size_bytes, MAX_MODEL_BYTES, "the model")
     require_first(first, count_pieces(size_bytes), "piece")
 
-    data = np.ascontiguousarray(model, dtype="<f4").view(np.uint8).data
     async with hold_answer(size_bytes, is_shared=is_shared):
         await send(context, response(contents=contents))
-        await send_pieces(context, response, data, first)
+        if isinstance(model, LazyVector):
+            for start in range(first * PIECE_BYTES, size_bytes, PIECE_BYTES):
+                piece = await asyncio.to_thread(model.read, start, PIECE_BYTES)
+                await send_piece(context, response, memoryview(piece))
+        else:
+            await send_pieces(context, response, np.ascontiguousarray(model, dtype="<f4").view(np.uint8).data, first)
 
 
 async def send_step(
@@ -302,10 +306,11 @@ class SharedReads(Generic[V]):
 
 
 class SharedSteps:
-    """Reads steps by digest. The one that was read last stays in memory, because all trainers ask for it in turn."""
+    """Reads steps by digest. With ``keeps_last``, the last one stays in memory, for many clients that ask in turn."""
 
-    def __init__(self, steps: Readable[bytes] | None) -> None:
+    def __init__(self, steps: Readable[bytes] | None, *, keeps_last: bool = True) -> None:
         self._steps = steps
+        self._keeps_last = keeps_last
         self._reads = SharedReads(self._read)
         self._last: memoryview | None = None
 
@@ -321,8 +326,10 @@ class SharedSteps:
             NotFoundError: If the store lacks the step.
         """
         step = await self._reads.get(require_digest("step's digest", digest))
-        self._last = require_found(step, f"step {digest.hex()[:12]}")
-        return self._last
+        step = require_found(step, f"step {digest.hex()[:12]}")
+        if self._keeps_last:
+            self._last = step
+        return step
 
 
 class CertifiedBlocks:

@@ -19,12 +19,15 @@ SMALLEST_SAMPLE = 24
 """The attack search has judged this size (ADR 69)."""
 _TRAINED_PER_SAMPLED = 8
 """A sampled example costs up to 3.5 trained ones in the first round, and 1.5 later. This keeps both below a half."""
+LARGEST_SAMPLE = 128
+"""Scoring does not grow with a round beyond this. It reaches the accuracy of 400 examples; 64 do not (ADR 113)."""
 _SAMPLE_FOR_EPOCHS = 64
 """A validator does not know the trainers' shards. This is the share of one with about 500 examples."""
 _UNKNOWN_BATCH = 8
 """A script's step counts as this many examples, the transformers default."""
 _FEWEST_STEPS = 1 + SMALLEST_SAMPLE // _UNKNOWN_BATCH
 """A warm-up may waste the first step."""
+_MOST_STEPS = LARGEST_SAMPLE // _UNKNOWN_BATCH
 
 
 def compute_sample_size(settings: TrainSettings, weights: int, *, is_private: bool = False) -> int | None:
@@ -36,8 +39,10 @@ def compute_sample_size(settings: TrainSettings, weights: int, *, is_private: bo
         is_private: Whether trainers train with differential privacy.
 
     Examples:
-        >>> [compute_sample_size(TrainSettings(steps=100, batch_size=8), weights) for weights in (10**6, 10**9)]
-        [None, 100]
+        >>> [compute_sample_size(TrainSettings(steps=40, batch_size=8), weights) for weights in (10**6, 10**9)]
+        [None, 40]
+        >>> compute_sample_size(TrainSettings(steps=1000, batch_size=8), 10**9)
+        128
     """
     if settings.validation_examples:
         return settings.validation_examples
@@ -45,7 +50,7 @@ def compute_sample_size(settings: TrainSettings, weights: int, *, is_private: bo
         return None
     if settings.steps is None or is_private:  # a private step reads the whole shard
         return _SAMPLE_FOR_EPOCHS
-    return max(SMALLEST_SAMPLE, settings.steps * settings.batch_size // _TRAINED_PER_SAMPLED)
+    return min(max(SMALLEST_SAMPLE, settings.steps * settings.batch_size // _TRAINED_PER_SAMPLED), LARGEST_SAMPLE)
 
 
 def get_sample_size(genesis: Genesis) -> int | None:
@@ -67,11 +72,11 @@ def count_reference_steps(steps: int, validation_examples: int = 0) -> int:
     By default they are at most half as many: a validator trains twice in the first round, and its loop must last.
 
     >>> [count_reference_steps(steps) for steps in (1, 4, 20, 400)]
-    [1, 2, 4, 50]
+    [1, 2, 4, 16]
     """
     if validation_examples:
         return min(steps, math.ceil(validation_examples / _UNKNOWN_BATCH))
-    return max(1, min(_FEWEST_STEPS, steps // 2), steps // _TRAINED_PER_SAMPLED)
+    return max(1, min(_FEWEST_STEPS, steps // 2), min(steps // _TRAINED_PER_SAMPLED, _MOST_STEPS))
 
 
 def sample_evenly(examples: Examples, count: int | None, seed: int = 0) -> Examples:

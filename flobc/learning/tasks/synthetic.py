@@ -24,6 +24,7 @@ from flobc.learning.task_api.task import (
     TrainSettings,
     Vector,
 )
+from flobc.numerics.spare_arrays import allocate
 
 if TYPE_CHECKING:
     from torch import nn
@@ -141,7 +142,8 @@ class TrivialTask:
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
         """Move a tenth of the way to zero and add a little noise to the first block."""
         steps = _wait_in_steps(self.options.training_ms)
-        trained = np.float32(1.0 - _TRIVIAL_RATE * (steps / _TRIVIAL_STEPS)) * vector
+        trained = allocate(len(vector), np.float32)  # as a torch task does
+        np.multiply(np.float32(1.0 - _TRIVIAL_RATE * (steps / _TRIVIAL_STEPS)), vector, out=trained)
         noise = self._draw_block(get_public_seed(seed))
         trained[: len(noise)] += np.float32(_TRIVIAL_NOISE) * noise
         return TrainResult(trained, len(examples), self._loss(vector), steps)

@@ -58,6 +58,10 @@ class StepCoding:
         """How many steps together are no larger than a whole model; at least 1."""
         return max(1, 4 * self.layout.size // self.size_bytes)
 
+    def find_bytes(self, start: int, stop: int) -> slice:
+        """Return where a step has the coordinates ``[start, stop)``, which must be whole chunks."""
+        return slice(self._ends[start // self.chunk_size], self._ends[-(-stop // self.chunk_size)])
+
     def cut(self, start: int, stop: int) -> StepCoding:
         """Return the coding of the coordinates ``[start, stop)``, which must be whole chunks."""
         return StepCoding(self.layout.cut(start, stop), self.codec, self.chunk_size)

@@ -134,7 +134,8 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer | 
 
         # Build what all trainers share: the monitors, the engine that trains, and the host that drives them.
         monitors = start_monitors(trainer_setup, settings, ledger, loop)
-        models = build_model_store(model_updater, follower, loop, monitors.on_fetch)
+        kept_models = KEPT_MODELS if len(trainers) > 1 else 1  # a single trainer's training starts at once
+        models = build_model_store(model_updater, follower, loop, monitors.on_fetch, kept_models)
         engine = build_engine(trainer_setup.task, genesis, models)
         context = build_trainer_context(engine, settings)
         batching = build_batching(engine, trainer_setup.specs, loop)
@@ -217,12 +218,16 @@ def list_keys_to_follow(chain: ServiceChain, specs: Sequence[TrainerSpec]) -> li
 
 
 def build_model_store(
-    updater: ModelUpdater, follower: LightFollower, loop: EventLoop, on_fetch: Callable[[bool], None]
+    updater: ModelUpdater,
+    follower: LightFollower,
+    loop: EventLoop,
+    on_fetch: Callable[[bool], None],
+    kept_models: int = KEPT_MODELS,
 ) -> FetchedModels:
     """Return a model store that downloads the model of the follower's newest block when it is first needed.
 
     The store does not download older models, because the ledgers may no longer have them. ``on_fetch`` is called with
-    False when a download starts, and with True when the model has arrived.
+    False when a download starts, and with True when the model has arrived. The newest ``kept_models`` stay in memory.
     """
 
     def fetch(digest: bytes) -> Vector | None:
@@ -232,7 +237,7 @@ def build_model_store(
     def is_newest(digest: bytes) -> bool:
         return digest == follower.state.head.header.model
 
-    return FetchedModels(MemoryModels(KEPT_MODELS), fetch, loop.stopping, is_wanted=is_newest, on_fetch=on_fetch)
+    return FetchedModels(MemoryModels(kept_models), fetch, loop.stopping, is_wanted=is_newest, on_fetch=on_fetch)
 
 
 @dataclass(frozen=True)

@@ -12,7 +12,7 @@ from flobc.adapters.filesystem.local_states import FileLocalStates
 from flobc.chain.invitations import find_join
 from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import UsageError
-from flobc.host.process_memory import FLOAT32_BYTES, collecting_rarely
+from flobc.host.process_memory import collecting_rarely
 from flobc.learning.frameworks.pytorch.device import set_device
 from flobc.learning.frameworks.thread_limits import count_training_threads, prepare_training_thread
 from flobc.learning.privacy.accountant import count_affordable
@@ -39,7 +39,7 @@ from flobc.text.formatting import show_count
 logger = logging.getLogger(__name__)
 
 KEPT_MODELS = 3
-"""How many models a trainer keeps in memory; it can always fetch them again."""
+"""How many models a process keeps in memory, because the trainings of its trainers may start late."""
 
 
 class LoadedTask(NamedTuple):
@@ -156,10 +156,8 @@ def _compute_shares(sizes: Sequence[int] | None, assignment: ShardAssignment, co
 
 
 def build_engine(task: Task, genesis: Genesis, models: ModelStore) -> LearningEngine:
-    """Return the engine of a trainer. It keeps no more models than the store, however small they are."""
-    model_bytes = FLOAT32_BYTES * genesis.model.size
-    cache_bytes = 4 * KEPT_MODELS * model_bytes  # an engine uses a quarter of its cache for certified models
-    return LearningEngine(task, genesis, models, load_payload=lambda _: None, cache_bytes=cache_bytes)
+    """Return the engine of a trainer. It caches only the model that it used last, because the store has the others."""
+    return LearningEngine(task, genesis, models, load_payload=lambda _: None, cache_bytes=0)
 
 
 def build_trainer_context(engine: LearningEngine, settings: TrainerSettings) -> TrainerContext:

@@ -21,9 +21,9 @@ from flobc.adapters.filesystem.stores import (
     decode_model,
     encode_model,
 )
-from flobc.chain.validator_journal import LARGEST_SMALL_BYTES
 from flobc.errors import DataError, RemoteProtocolError
 from flobc.learning.task_api.task import Vector
+from flobc.node.retention import is_large
 from flobc.node.topic_threads import find_last_headers
 from flobc.node.trainer import TrainerSpec
 from flobc.ports.stores import MAX_MODEL_BYTES, ModelStore, Payload
@@ -166,7 +166,7 @@ class HeldResiduals(FileModels):
             self._held[digest] = model
 
         self._write(replaced)
-        if model.nbytes <= LARGEST_SMALL_BYTES:
+        if not is_large(len(model)):
             super().put(digest, model)
 
     def get(self, digest: bytes) -> Vector | None:

@@ -28,17 +28,17 @@ from flobc.adapters.filesystem.stores import FilePayloads, FileSteps
 from flobc.adapters.prometheus import Metrics
 from flobc.chain.liar_tolerance import describe_unused
 from flobc.chain.validator_journal import (
-    CHECKPOINT_ROUNDS,
     LATE_ROUNDS,
     CertifiedRound,
     Journal,
     ValidatorModels,
-    has_large_vectors,
 )
 from flobc.errors import DataError, FlobcError, TransientError
 from flobc.host.process_memory import FLOAT32_BYTES, collecting_rarely
 from flobc.host.process_pool import PoolFactory, ProcessPool, WorkerDied
 from flobc.learning.task_api.trigger_results import TriggerResult
+from flobc.node.retention import CHECKPOINT_ROUNDS, is_large
+from flobc.ports.stores import LazyVector
 from flobc.ports.telemetry import get_current_trace, within
 from flobc.protocol.blocks import EMPTY_BODY, Block, Body, Header
 from flobc.protocol.consensus.ballots import MAX_LIST_LENGTH
@@ -136,7 +136,7 @@ class ScoringProcesses:
         self._steps = FileSteps(settings.data / "steps")
         self._payloads = FilePayloads(settings.data / "payloads")
         self.journal = Journal(settings.data, genesis)
-        self._has_large_vectors = has_large_vectors(genesis)
+        self._has_large_vectors = is_large(genesis.model.size)
         self._computed_model = b""  # the newest model whose vectors the first worker has computed
         self._disk_work = ThreadPoolExecutor(1, "flobc-disk")
 
@@ -318,7 +318,7 @@ class ScoringProcesses:
         self._steps.keep_only(digests.union(_list_steps(rounds)))
         self._start_disk_work(partial(self._shorten_journal, digests))
 
-    def get(self, digest: bytes) -> Vector | None:
+    def get(self, digest: bytes) -> Vector | LazyVector | None:
         """Return a vector for another node, or None.
 
         A node that asks for a vector of the newest block usually needs the others too, so all are stored first.
@@ -332,7 +332,7 @@ class ScoringProcesses:
             # A worker that lacks the vectors may be waiting for the very node that asks.
             if digest in header.vectors and header.model == self._computed_model:
                 self.store_checkpoint()
-        return self._models.get(digest)
+        return self._models.open(digest) or self._models.get(digest)
 
     def store_checkpoint(self) -> None:
         """Store the vectors of the newest certified block, unless they are stored or cannot be computed here.

@@ -18,7 +18,7 @@ from pathlib import Path
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSteps
 from flobc.adapters.grpc import BlobClient
-from flobc.chain.validator_journal import ValidatorModels, has_large_vectors
+from flobc.chain.validator_journal import ValidatorModels
 from flobc.errors import DataError, FlobcError, UsageError, describe_origin
 from flobc.host.process_memory import (
     FLOAT32_BYTES,
@@ -42,6 +42,7 @@ from flobc.node.learning_engine import LearningEngine
 from flobc.node.novelty import PublicDirections
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.peer_fetching import FetchedModels, get_payload
+from flobc.node.retention import is_large
 from flobc.node.validator_jobs import LocalScorer
 from flobc.node.warm_up import warm_up_validator
 from flobc.numerics.spare_arrays import keep_spare_arrays
@@ -188,7 +189,7 @@ def _build_engine(task: Task, genesis: Genesis, settings: ValidatorSettings) -> 
 
     payloads = FilePayloads(settings.data / "payloads", fsync=False)
     stored = FetchedModels(ValidatorModels(settings.data, genesis), client.get_model if client else None)
-    vectors = WorkingSet(stored, writes_through=not has_large_vectors(genesis))
+    vectors = WorkingSet(stored, writes_through=not is_large(genesis.model.size))
 
     engine = LearningEngine(
         task,

@@ -368,13 +368,13 @@ def open_stores(settings: ValidatorSettings, genesis: Genesis) -> ValidatorStore
         remove_unfinished(settings.data / name)
 
     models = FileModels(settings.data / "models")
-    if settings.initial_model is not None and models.get(genesis.initial_model) is None:
-        first_model = FileModels(settings.initial_model).get(genesis.initial_model)
+    if settings.initial_model is not None and models.open(genesis.initial_model) is None:
+        first_model = FileModels(settings.initial_model).open(genesis.initial_model)
         if first_model is None:
             raise UsageError(
                 f"The chain's first model is not in {settings.initial_model}; correct FLOBC_INITIAL_MODEL."
             )
-        models.put(genesis.initial_model, first_model)
+        models.put_pieces(genesis.initial_model, first_model)
 
     # Kafka has stored the payloads already, so only those that a restart would replay are flushed to disk, later.
     payloads = FilePayloads(settings.data / "payloads", fsync=False)

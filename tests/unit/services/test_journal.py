@@ -16,9 +16,10 @@ from flobc import RunResult, run
 from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads
 from flobc.adapters.prometheus import Metrics
-from flobc.chain import validator_journal
 from flobc.chain.validator_journal import ValidatorModels
 from flobc.errors import DataError, NotFoundError, TransientError
+from flobc.learning.task_api.model_digest import compute_encoded_digest
+from flobc.node import retention
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import build_closed_round, build_initial_state
 from flobc.runtime.settings import ValidatorSettings
@@ -106,7 +107,7 @@ def chain(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
 
 @pytest.fixture(autouse=True)
 def large_vectors(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(validator_journal, "LARGEST_SMALL_BYTES", 0)
+    monkeypatch.setattr(retention, "LARGEST_SMALL_SIZE", 0)
     monkeypatch.setattr(scoring_worker, "OVERWRITTEN_BYTES", 0)
     monkeypatch.setattr(scoring_worker, "prepare_worker", lambda: None)  # it would limit this process's threads
     monkeypatch.setattr(scoring_pool, "CHECKPOINT_ROUNDS", INTERVAL)
@@ -187,7 +188,8 @@ def test_a_peer_gets_all_vectors_of_the_newest_block(chain: RunResult, tmp_path:
         validator.advance_to(2)
         assert validator.list_checkpoints() == [0]
 
-        assert scorer.get(validator.headers[2].vectors[-1]) is not None
+        residual = scorer.get(validator.headers[2].vectors[-1])
+        assert compute_encoded_digest(memoryview(residual.read(0, 4000)), 256) == validator.headers[2].vectors[-1]
         assert validator.list_checkpoints() == [0, 2]
 
 

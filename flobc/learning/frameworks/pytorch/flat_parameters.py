@@ -18,6 +18,7 @@ from flobc.learning.frameworks.pytorch.model_factory import ModuleState, compute
 from flobc.learning.frameworks.pytorch.model_probe import ModelTraits
 from flobc.learning.frameworks.pytorch.placement import find_device, is_distributed, list_sharded, place_module
 from flobc.learning.task_api.task import ModelInfo, TensorInfo, Vector
+from flobc.numerics.spare_arrays import allocate
 
 
 class Converted(NamedTuple):
@@ -206,9 +207,12 @@ class FlatModule:
                 if attribute is not buffer or not self._can_view(attribute):  # reassigned, or not a view
                     view.copy_(view_as_floats(attribute))
 
-        if self._flat_array is not None:
-            return self._flat_array.copy()
-        return self.flat.cpu().numpy()
+        if self._flat_array is None:
+            return self.flat.cpu().numpy()
+
+        vector = allocate(len(self._flat_array), np.float32)
+        np.copyto(vector, self._flat_array)
+        return vector
 
     def differentiate(self, loss: Tensor) -> None:
         """Compute the gradients of ``loss``."""
