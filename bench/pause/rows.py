@@ -35,8 +35,15 @@ MEDIUM = System(
     environment={"TRAINING_S": "0.1"},
     model_bytes=4 * 11_000_000,
 )
-RESNET = System("resnet.py:task", trainers=1, validators=1, options="--codec sparse:density=0.125", rounds=1)
-SHORT_RESNET = replace(RESNET, options=f"{RESNET.options} --steps 20")
+RESNET = System(
+    "resnet.py:task",
+    trainers=1,
+    validators=1,
+    options="--codec sparse:density=0.125",
+    rounds=1,
+    warm_up_rounds=2,  # the pause after the first training includes the validator's first use of torch
+)
+SHORT_RESNET = replace(RESNET, options=f"{RESNET.options} --steps 20", warm_up_rounds=1)
 PACED = System("paced.py:task", trainers=2, validators=1, options="--sync bsp", rounds=3)
 
 FAR = Distance(round_trip_s=0.08, bits_per_s=1e9)
