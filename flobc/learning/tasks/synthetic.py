@@ -123,7 +123,7 @@ class TrivialTask:
     has_own_loop = False
 
     def suggest_settings(self, trainers: int) -> Suggestions:
-        """Return that no training setting has an effect, except that ``optimizer`` decides the default codec."""
+        """Return that no training setting has an effect, except that validators read ``optimizer``."""
         names = (item.name for item in fields(TrainSettings) if item.name not in ("optimizer", "validation_examples"))
         return Suggestions(unread=dict.fromkeys(names, "it only pretends to train"))
 
