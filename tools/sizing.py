@@ -131,8 +131,8 @@ options with the advised sizes.
 
 The check uses the chain's own codec, optimiser and scheme. It assumes that a round lasts its timeout; quicker rounds
 leave more updates in Kafka. With `kafka.keepUpdates`, it counts those of all `rounds`. It does not check external
-servers or upgrades. Of the task, it counts only 200 MiB for torch, and no data, frozen weights or activations. So a
-model that passes may still need more memory, even in the Job. `flobc ops build-image`
+servers or upgrades. Of the task, it counts only 200 MiB for torch, and no data, module, gradients or activations.
+So a model that passes may still need more memory, even in the Job. `flobc ops build-image`
 [measures them](task-image.md#memory).
 
 ## What to scale

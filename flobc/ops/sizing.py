@@ -38,10 +38,9 @@ ENTRY_BYTES = 1550
 HEADROOM = 1.5
 """The ratio of a memory limit to the estimate. Allocators fragment memory, and batches differ in size."""
 REDIS_DISK_FACTOR = 3
-TRAINER_MODELS = 10
-VALIDATOR_MODELS = 11
-LEDGER_MODELS = 3
-"""The copies of the model in each role's peak memory. The formulas below say what they are."""
+"""The ratio of Redis's disk to its memory; ``compute_redis_disk`` gives the reason."""
+CACHED_VECTOR_BYTES = 128 * MIB
+"""The size of a validator's cache, and of the largest vectors that it does not overwrite (ADR 113)."""
 
 
 @dataclass(frozen=True)
@@ -215,30 +214,44 @@ def compute_validator_disk(chain: Deployment) -> float:
 
 
 def compute_trainer_disk(chain: Deployment) -> float:
-    """A trainer's disk: its last two updates with their residuals, and a model."""
-    own_bytes = (chain.late_rounds + 2) * chain.update_bytes + 2 * chain.residual_bytes
+    """A trainer's disk: its last two updates with their residuals, and a model.
+
+    With another scheme than `bsp`, it has four residuals, because a round has several of its updates.
+    """
+    residuals = 2 if chain.sync.scheme == "bsp" else 4
+    own_bytes = (chain.late_rounds + 2) * chain.update_bytes + residuals * chain.residual_bytes
     return chain.trainers_per_process * own_bytes + chain.model_bytes
 
 
 def compute_trainer_memory(chain: Deployment) -> float:
-    """A trainer's memory: 720 MiB with torch, and 10 times the model."""
-    return chain.process_bytes + chain.task_bytes + TRAINER_MODELS * chain.model_bytes
+    """A trainer's memory: 720 MiB with torch, four models, its residual and its update.
+
+    It holds the old and the new model while it applies a step, and the trained one while it encodes. With another
+    scheme than `bsp`, it needs two more for the training during the pause.
+    """
+    # Measured with ``sign``: 4.4 to 4.8 models in all from 25 to 124 million weights, and 7.2 with ``ssp``.
+    models = 4 if chain.sync.scheme == "bsp" else 6
+    vectors_bytes = models * chain.model_bytes + chain.residual_bytes + chain.update_bytes
+    return chain.process_bytes + chain.task_bytes + vectors_bytes
 
 
 def compute_validator_memory(chain: Deployment) -> float:
-    """A validator's memory: 880 MiB with torch, 11 times the model, and each update of a round once."""
-    # Scoring takes four of these copies: two directions, the model before the parent, and the last step.
-    return (
-        2 * chain.process_bytes
-        + chain.task_bytes
-        + VALIDATOR_MODELS * chain.model_bytes
-        + chain.trainers * chain.update_bytes
-    )
+    """A validator's memory: 880 MiB with torch, four models, the optimiser's state, a cache, and a round's updates.
+
+    It holds the parent, the round's model, the sum of the updates and the directions for scoring. Up to 33 million
+    weights, it overwrites nothing, and so needs another model and another state.
+    """
+    # Measured with ``sign``: 10.3 models in all at 25 million weights, 6.8 at 40 million, and 6.0 at 124 million.
+    vectors_bytes = 4 * chain.model_bytes + chain.state_bytes + min(chain.model_bytes, CACHED_VECTOR_BYTES)
+    if chain.model_bytes <= CACHED_VECTOR_BYTES:
+        vectors_bytes += chain.model_bytes + chain.state_bytes
+    return 2 * chain.process_bytes + chain.task_bytes + vectors_bytes + chain.trainers * chain.update_bytes
 
 
 def compute_ledger_memory(chain: Deployment) -> float:
-    """A ledger's memory: 160 MiB, and three times the model."""
-    return chain.process_bytes + LEDGER_MODELS * chain.model_bytes
+    """A ledger's memory: 160 MiB, a snapshot and the model that follows from it, and the last and the next step."""
+    # Measured: 1.4 to 2.2 models with ``sign``, and 2.6 with ``int16``.
+    return chain.process_bytes + 2 * chain.model_bytes + 2 * chain.step_bytes
 
 
 def compute_genesis_tmp(chain: Deployment) -> float:

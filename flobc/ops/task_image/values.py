@@ -12,7 +12,15 @@ from typing import Any
 from flobc.chain.model_history import choose_interval
 from flobc.numerics.codecs.registry import get_codec, get_step_codec
 from flobc.ops.capacity import show_quantity
-from flobc.ops.sizing import GIB, HEADROOM, LEDGER_MODELS, MIB, TRAINER_MODELS, VALIDATOR_MODELS
+from flobc.ops.sizing import (
+    GIB,
+    HEADROOM,
+    MIB,
+    Deployment,
+    compute_ledger_memory,
+    compute_trainer_memory,
+    compute_validator_memory,
+)
 from flobc.ops.task_image.trial import Measurement
 from flobc.preparation.codec_choice import choose_codec
 from flobc.protocol.params import ChainParams
@@ -48,9 +56,18 @@ def build_values(task: str, image: str, measured: Measurement, trainers: int) ->
 
     # The Job and a validator are two processes each, of which only one loads the task.
     genesis_bytes = measured.services_bytes + measured.genesis_bytes + measured.tmp_bytes + 2 * model_bytes
+    # The trial has measured the processes and the task, so the formulas add only what the model needs.
+    chain = Deployment(
+        measured.parameters,
+        trainers,
+        validators=1,
+        rounds_per_hour=1,
+        chosen_params=params,
+        process_bytes=0,
+        task_bytes=0,
+    )
     # A validator trains too (JOINT-3).
-    validator_bytes = measured.services_bytes + measured.training_bytes + VALIDATOR_MODELS * model_bytes
-    validator_bytes += trainers * update_bytes
+    validator_bytes = measured.services_bytes + measured.training_bytes + compute_validator_memory(chain)
     redis_bytes = max(4 * (_BLOCKS_BYTES + _STORED_MODELS * model_bytes + steps_bytes), GIB)
 
     return {
@@ -58,7 +75,7 @@ def build_values(task: str, image: str, measured: Measurement, trainers: int) ->
         "chain": {"task": task},
         "genesis": {"resources": _build_resources(genesis_bytes), "tmpSize": show_quantity(genesis_tmp_bytes)},
         "trainers": {
-            "resources": _build_resources(measured.training_bytes + _RUNNING_BYTES + TRAINER_MODELS * model_bytes),
+            "resources": _build_resources(measured.training_bytes + _RUNNING_BYTES + compute_trainer_memory(chain)),
             "tmpSize": tmp_size,
             "storage": show_quantity(max(6 * model_bytes + 4 * update_bytes, GIB)),
         },
@@ -67,7 +84,7 @@ def build_values(task: str, image: str, measured: Measurement, trainers: int) ->
             "tmpSize": tmp_size,
             "storage": show_quantity(max(2 * (11 * model_bytes + 3 * trainers * update_bytes), 2 * GIB)),
         },
-        "ledgers": {"resources": _build_resources(320 * MIB + LEDGER_MODELS * model_bytes)},
+        "ledgers": {"resources": _build_resources(320 * MIB + compute_ledger_memory(chain))},
         "redis": {
             "bundled": {
                 "resources": {"limits": {"memory": show_quantity(redis_bytes)}},

@@ -111,7 +111,7 @@ TIGHT: dict[str, tuple[Item, str]] = {
     "trainers.storage": ({"trainers": {"storage": "1Gi", "perPod": 12}}, "a trainer's volume"),
     "validators.resources.limits.memory": ({"validators": limit("500Mi")}, "a validator's memory"),
     "validators.storage": ({"validators": {"storage": "128Mi"}}, "a validator's volume"),
-    "ledgers.resources.limits.memory": ({"ledgers": limit("256Mi")}, "a ledger's memory"),
+    "ledgers.resources.limits.memory": ({"ledgers": limit("192Mi")}, "a ledger's memory"),
     "redis.bundled.resources.limits.memory": ({"redis": {"bundled": limit("256Mi")}}, "Redis's memory"),
     "redis.bundled.storage": ({"redis": {"bundled": {"storage": "320Mi", **limit("320Mi")}}}, "Redis's volume"),
     "kafka.bundled.storage": ({"kafka": {"keepUpdates": True}, "rounds": 5_000}, "Kafka's volume"),
