@@ -6,6 +6,10 @@ and the factor that lowered the real one most. ``ShareHistory`` sums the shares 
 honest trainer's weight can dip in single ones. A round without the trainer's update does not count, and neither does
 anything that lowers all shares alike, such as the backstop.
 
+A single dip counts if the model *needs* the trainer. If scores halve a weight, the block has the validators' losses of
+both models (JOINT-2), and so shows whether that made the model worse. The chain does not act on this, because attackers
+can make each other needed (ADR 103).
+
 `flobc docs notices` has the measurements behind the thresholds.
 """
 
@@ -19,7 +23,8 @@ from typing import Literal, NamedTuple
 
 from flobc.analysis.recent_rounds import FEWEST_BLOCKS, WINDOW
 from flobc.protocol.blocks import FACTOR_ONE, Block, Body, Decision, Reason
-from flobc.protocol.messages import Fault
+from flobc.protocol.joint_scoring import read_loss
+from flobc.protocol.messages import Fault, Measurement
 from flobc.protocol.params import ChainParams, is_trust_by_evidence
 from flobc.protocol.trust import Standing, WeightParams, count_sizes, get_agreed_sizes
 from flobc.protocol.trust_policies import get_policy
@@ -32,6 +37,8 @@ Trainers with few classes often get only half of theirs, and the other trainers 
 """
 _SITE_LIMIT = 0.6
 """The same for a site, whose data no other trainer has. Unusual sites that lost five points kept less."""
+_CLEAR_RISE = 0.02
+"""A loss has clearly risen by this part of a constant answer's loss. Without a class's only trainer, it rises by 0.05."""
 
 Cause = Literal["low_trust", "low_score", "fault", "shortened", "late", "rule"]
 _REJECTIONS: dict[Reason, Cause] = {Reason.LOW_SCORE: "low_score", Reason.FAULT: "fault"}
@@ -44,6 +51,7 @@ _FAULTS = {
     Fault.NORM_BOUND: "updates that are longer than the chain allows",
     Fault.BAD_KEYS: "updates whose keys validators could not use",
 }
+_NEEDED = "scores lowered its trust, although the model became worse without it: the others may lack its kind of data"
 
 
 class UpdateShare(NamedTuple):
@@ -55,6 +63,7 @@ class UpdateShare(NamedTuple):
         cause: What lowered ``real`` most.
         detail: The numbers with which ``_explain`` describes this cause.
         is_opposed: Whether the update was rejected with a negative score.
+        is_needed: Whether scores halved its weight within the round, and the model became clearly worse.
     """
 
     due: float
@@ -62,11 +71,12 @@ class UpdateShare(NamedTuple):
     cause: Cause
     detail: tuple[int, ...]
     is_opposed: bool = False
+    is_needed: bool = False
 
 
 @dataclass(frozen=True)
 class LostWeight:
-    """A trainer that got far less than its due share. Keys are in hexadecimal, so that it can be stored as JSON.
+    """A trainer that got too little of its due share. Keys are in hexadecimal, so that it can be stored as JSON.
 
     Attributes:
         trainer: The trainer's key.
@@ -129,6 +139,7 @@ def read_update_shares(params: WeightParams, block: Block) -> dict[bytes, Update
 
     total_size = sum(sizes.values())
     total_share = sum(shares) or 1
+    needed_indices = _find_needed(body)
     update_shares = {}
     for key, index in indices.items():
         decision = body.decisions[index]
@@ -141,8 +152,34 @@ def read_update_shares(params: WeightParams, block: Block) -> dict[bytes, Update
             cause=cause,
             detail=_read_detail(body, index, cause, relative_factors["shortened"]),
             is_opposed=decision.is_rejected and decision.score < 0,
+            is_needed=index in needed_indices,
         )
     return update_shares
+
+
+def _find_needed(body: Body) -> set[int]:
+    """Return the indices of the updates whose weight the first pass halved, if the model became clearly worse."""
+    if len(body.passes) < 2:
+        return set()
+
+    first, second = body.passes[:2]
+    rises = [
+        _compute_rise(first.measurements[validator], measurement)
+        for validator, measurement in second.measurements.items()
+        if validator in first.measurements
+    ]
+    if median_low(rises) < _CLEAR_RISE:  # two quorums share a validator
+        return set()
+    return {index for index, weight in enumerate(second.weights) if 2 * weight < first.weights[index]}
+
+
+def _compute_rise(first: Measurement, second: Measurement) -> float:
+    """Return how far the second pass's loss is above those of the parent and the first pass, in constant losses."""
+    earlier_losses = first.filled_losses or (first.parent, first.model)
+    _, loss = second.filled_losses or (second.parent, second.model)
+
+    constant_loss = abs(read_loss(second.constant))
+    return (read_loss(loss) - max(map(read_loss, earlier_losses))) / constant_loss if constant_loss else 0
 
 
 def _list_factors(decision: Decision, weight: int, share: float, size: int) -> dict[Cause, float]:
@@ -199,6 +236,7 @@ class _ShareTotals:
     rounds: int = 0
     due: float = 0
     real: float = 0
+    is_needed: bool = False
     losses: dict[Cause, float] = field(default_factory=lambda: defaultdict(float))
     details: dict[Cause, Counter[tuple[int, ...]]] = field(default_factory=lambda: defaultdict(Counter))
 
@@ -210,6 +248,7 @@ class _ShareTotals:
         if update.real < _SITE_LIMIT * update.due:  # rounds with a usual share say nothing about the cause
             self.losses[update.cause] += update.due - update.real
             self.details[update.cause][update.detail] += 1
+            self.is_needed |= update.is_needed
 
     @property
     def kept(self) -> float:
@@ -273,7 +312,7 @@ class ShareHistory:
         return {key: _describe_loss(params, key, totals) for key, totals in self._find_below(_LIMIT).items()}
 
     def _find_below(self, limit: float) -> dict[bytes, _ShareTotals]:
-        """Return the recent sums of the trainers that kept less than ``limit``, and lost several rounds' weight."""
+        """Return the recent sums of the trainers that are needed, or kept less than ``limit`` for several rounds."""
         totals: dict[bytes, _ShareTotals] = {}
         for height, updates in self._recent:
             if height <= self._recent[-1][0] - WINDOW:  # pruned blocks leave gaps
@@ -284,7 +323,9 @@ class ShareHistory:
                 totals[key].add(height, update)
 
         return {
-            key: own for key, own in sorted(totals.items()) if own.kept < limit and own.lost_rounds >= FEWEST_BLOCKS
+            key: own
+            for key, own in sorted(totals.items())
+            if own.is_needed or (own.kept < limit and own.lost_rounds >= FEWEST_BLOCKS)
         }
 
 
@@ -317,7 +358,10 @@ class SiteShareHistory(ShareHistory):
 def _describe_loss(params: ChainParams, trainer: bytes, totals: _ShareTotals, *, has_ended: bool = False) -> LostWeight:
     """Return a trainer's loss with its main cause, and whom to name under the chain's newest ``params``."""
     cause = max(totals.losses, key=totals.losses.__getitem__)
-    typical_detail = median_low(totals.details[cause].elements())
+    if cause == "low_trust" and totals.is_needed:
+        explanation = _NEEDED
+    else:
+        explanation = _explain(params, cause, median_low(totals.details[cause].elements()))
 
     named_trainers = params.scoring.known_to_differ
     can_be_named = is_trust_by_evidence(params) and trainer not in named_trainers
@@ -329,7 +373,7 @@ def _describe_loss(params: ChainParams, trainer: bytes, totals: _ShareTotals, *,
         last=totals.last,
         kept=totals.kept,
         cause=cause,
-        explanation=_explain(params, cause, typical_detail),
+        explanation=explanation,
         has_ended=has_ended,
         known_to_differ=tuple(key.hex() for key in (*named_trainers, trainer)) if naming_helps else (),
     )

@@ -309,8 +309,8 @@ def decode_symptoms(text: str) -> BlockSymptoms:
         is_scored=is_scored,
         has_backstop=has_backstop,
         updates={
-            key: UpdateShare(due, real, cause, tuple(detail), is_opposed)
-            for key, (due, real, cause, detail, is_opposed) in updates.items()
+            key: UpdateShare(due, real, cause, tuple(detail), *flags)
+            for key, (due, real, cause, detail, *flags) in updates.items()
         },
         large_claims=large_claims,
         losses=None if losses is None else Losses(*losses),

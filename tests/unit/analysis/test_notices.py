@@ -44,6 +44,7 @@ from flobc.protocol.params import set_known_to_differ, set_sizes
 from flobc.protocol.roles.light_client import LightClient
 from flobc.runtime.chain_metrics import ChainMetrics
 from flobc.runtime.participation_monitor import ShareReview
+from tests.support.dialogue import Chain, build_joint_params
 from tests.support.waiting import PATIENCE_S
 
 OPTIONS = {"task": "examples.numpy_task:task", "trainers": 6, "validators": 4, "workers": 1}
@@ -190,6 +191,36 @@ def test_lost_weight_is_reported_with_its_one_cause(honest, changes, cause, word
 def test_the_share_is_judged_over_many_rounds(honest, changes, causes) -> None:
     """TRUST-21"""
     assert [notice.cause for notice in repeat(honest, changes).list_notices()] == causes
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "is_reported"),
+    [
+        pytest.param({"model": 0.9}, [{"model": 1.05}] * 4, True, id="worse without it"),
+        pytest.param({"model": 0.9}, [{"model": 1.01}] * 4, False, id="noise"),
+        pytest.param({"model": 0.5}, [{"model": 0.9}] * 4, False, id="only less progress"),
+        pytest.param({"model": 1.08}, [{"model": 1.05}] * 4, False, id="worse with it"),
+        pytest.param({"model": 0.9}, [{"model": 9.0}] + [{"model": 0.8}] * 3, False, id="a liar"),
+        pytest.param({"filled_losses": (1, 0.9)}, [{"filled_losses": (1, 1.05)}] * 4, True, id="on all classes"),
+    ],
+)
+def test_a_single_loss_of_weight_is_reported_if_it_made_the_model_worse(first, second, is_reported) -> None:
+    """JOINT-2: the parent and a constant answer have the loss 1."""
+    chain = Chain(trainers=5, params=build_joint_params("bsp"))
+    chain.fix_updates()
+    chain.assess({4: -1.0}, **first)
+    for validator, losses in enumerate(second):
+        chain.assess(by=[validator], **losses)
+    block = chain.commit()
+
+    notices = NoticeWatch(chain.state.params, [block]).list_notices()
+    assert [notice.parties for notice in notices] == [(chain.trainers[4].public_key,)] * is_reported
+    for notice in notices:
+        assert "although the model became worse without it" in notice.describe(Annotations())
+        assert notice.known_to_differ == notice.parties
+
+    symptoms = read_symptoms(chain.state.params, block)
+    assert decode_symptoms(encode_symptoms(symptoms)).updates == symptoms.updates
 
 
 def test_lost_trust_under_a_plugin_is_not_blamed_on_scores(honest: RunResult) -> None:
