@@ -1,7 +1,8 @@
 """Measure what cheats and saboteurs earn in the contribution statement, as a multiple of an honest trainer's reward.
 
-One of six trainers follows each strategy in turn. The row ``honest`` shows what the same trainer earns honestly. A
-cheat without data sends its vector with the length of an honest update, because no other length would earn more.
+One of six trainers follows each strategy in turn. The row ``honest`` shows what the same trainer earns honestly. With
+non-IID data, this can be far from 1, so a changed update is also compared with it. A cheat without data sends its
+vector with the length of an honest update, because no other length would earn more.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import argparse
 import logging
 import statistics
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -161,24 +163,32 @@ def measure(options: argparse.Namespace, attack: str, partition: str, seed: int)
     return own_reward / mean_reward, min(rewards.values()) / mean_reward
 
 
+def show_ratios(ratios: Iterable[float]) -> str:
+    return ", ".join(f"{ratio:.2f}" for ratio in ratios)
+
+
 def main() -> None:
     """Print one line for each way to divide the data and each strategy, with one number for each seed."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", nargs="+", choices=STRATEGIES, default=list(STRATEGIES), help="the strategies")
     parser.add_argument("--partitions", nargs="+", default=["iid", "dirichlet:0.5"])
     parser.add_argument("--rounds", type=int, default=16)
-    parser.add_argument("--seeds", type=int, nargs="+", default=[1401, 1402])
+    parser.add_argument("--seeds", type=int, nargs="+", default=[1511, 1512, 1513])
     parser.add_argument("--data-dir", type=Path, help="the folder that contains Fashion-MNIST")
     options = parser.parse_args()
 
     logging.disable(logging.WARNING)  # most of these runs end with a notice about the cheat
     print(describe_machine(), flush=True)
     for partition in options.partitions:
-        for name in options.only:
-            results = [measure(options, STRATEGIES[name], partition, seed) for seed in options.seeds]
-            rewards = ", ".join(f"{own:.2f}" for own, _ in results)
-            poorest = ", ".join(f"{lowest:.2f}" for _, lowest in results)
-            print(f"{partition}, {name}: {rewards} (the poorest honest trainer: {poorest})", flush=True)
+        rewards = {}
+        for name in dict.fromkeys(["honest", *options.only]):
+            results = np.array([measure(options, STRATEGIES[name], partition, seed) for seed in options.seeds])
+            rewards[name], poorest = results.T
+
+            remarks = f"the poorest honest trainer: {show_ratios(poorest)}"
+            if name.startswith("times-"):
+                remarks += f"; divided by the row honest: {show_ratios(rewards[name] / rewards['honest'])}"
+            print(f"{partition}, {name}: {show_ratios(rewards[name])} ({remarks})", flush=True)
 
 
 if __name__ == "__main__":

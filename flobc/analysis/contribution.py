@@ -33,8 +33,10 @@ from flobc.protocol.update_protection import get_protection
 
 Floats = npt.NDArray[np.float64]
 
-HARM_DEVIATIONS = 5
-"""A score this many median absolute deviations below 0 is clear harm. With 3, noise after convergence was charged."""
+HARM_DEVIATIONS = 6
+"""A negative score this many median absolute deviations below the median is harm. 5 charged honest non-IID updates."""
+CHANCE_SHARE = 0.2
+"""Updates without data reach this share of the median novelty by chance. So only the novelty above it earns."""
 
 
 @dataclass(frozen=True)
@@ -150,9 +152,9 @@ def estimate_block(block: Block) -> list[tuple[bytes, Account]]:
 def _estimate_values(body: Body) -> dict[bytes, Floats]:
     """Return the value of each scored update, of shape (updates,), for each validator that has stated novelties.
 
-    A validator divides the fall of its loss. An update gets ``fall * length * (novelty - harm) / total``, where
-    ``total`` is the sum of ``length * max(|score|, |novelty|)`` over the updates with a share. If an update was left
-    out for low trust, only a negative novelty counts.
+    A validator divides the fall of its loss. An update gets ``fall * length * (novelty - chance - harm) / total``,
+    where ``total`` is the sum of ``length * max(|score|, |novelty|)`` over the updates with a share. If an update was
+    left out for low trust, its novelty counts only if it is below chance.
     """
     is_distrusted = np.array([body.decisions[index].reason is Reason.LOW_TRUST for index in body.scored])
     lengths = _compute_lengths(body, is_distrusted)
@@ -169,8 +171,10 @@ def _estimate_values(body: Body) -> dict[bytes, Floats]:
 
         magnitudes = np.maximum(np.abs(measurement.scores), np.abs(measurement.novelties))
         total = lengths[~is_distrusted] @ magnitudes[~is_distrusted]
-        novelties = np.where(is_distrusted, np.minimum(measurement.novelties, 0), measurement.novelties)
-        parts = lengths * (novelties - _compute_harm(measurement.scores)) / total if total else np.zeros(len(lengths))
+
+        surpluses = np.array(measurement.novelties) - CHANCE_SHARE * max(np.median(measurement.novelties), 0)
+        surpluses = np.where(is_distrusted, np.minimum(surpluses, 0), surpluses)
+        parts = lengths * (surpluses - _compute_harm(measurement.scores)) / total if total else np.zeros(len(lengths))
         estimates[validator] = fall * np.maximum(parts, -1)  # no charge exceeds what the round brought
     return estimates
 
@@ -179,7 +183,7 @@ def _compute_harm(scores: Sequence[int]) -> Floats:
     """Return how far each score is below what noise and non-IID data explain, or 0. Harm needs no novelty."""
     median = float(np.median(scores))
     deviation = float(np.median(np.abs(np.subtract(scores, median))))
-    lowest_usual = min(median, 0) - HARM_DEVIATIONS * deviation
+    lowest_usual = min(median - HARM_DEVIATIONS * deviation, 0)
     return np.maximum(lowest_usual - np.array(scores, np.float64), 0.0)
 
 

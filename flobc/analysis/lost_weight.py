@@ -38,7 +38,7 @@ Trainers with few classes often get only half of theirs, and the other trainers 
 _SITE_LIMIT = 0.6
 """The same for a site, whose data no other trainer has. Unusual sites that lost five points kept less."""
 _CLEAR_RISE = 0.02
-"""A loss has clearly risen by this part of a constant answer's loss. Without a class's only trainer, it rises by 0.05."""
+"""A clear rise, as a part of a constant answer's loss. Without a class's only trainer, the loss rises by about 0.05."""
 
 Cause = Literal["low_trust", "low_score", "fault", "shortened", "late", "rule"]
 _REJECTIONS: dict[Reason, Cause] = {Reason.LOW_SCORE: "low_score", Reason.FAULT: "fault"}

@@ -7,7 +7,7 @@
     DIR/payloads/       every update's chunks     DIR/models/   the newest models
     DIR/seals/          each validator's last seal             DIR/rounds.jsonl  test results per round
     DIR/residuals/      what the codec left out of each trainer's last update
-    DIR/sketches/       each validator's sketches of the last models, for the contribution statement
+    DIR/sketches/       each validator's sketches of recent vectors, for the contribution statement
     DIR/noise.key       the secret behind all noise that trainers add to their updates
     DIR/encoding.json   how own data is encoded   DIR/sites.json  the last results at each site
     DIR/masks.json      a few test images of a segmentation, with their masks

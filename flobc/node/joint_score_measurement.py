@@ -4,7 +4,7 @@ Theory of operation: the validator evaluates the model that the block would get.
 briefly on its own shard. The sum of the two directions in which they move is the *reference*. An update's score is its
 cosine with the reference: positive if the validator's training does what the update did, and negative if it undoes it.
 For this training and for the backstop, common examples fill the classes that the shard lacks
-(:mod:`flobc.node.reference_data`). An update's novelty is its score without what is public in the reference
+(:mod:`flobc.node.reference_data`). An update's novelty is its score without what is already known of the reference
 (:mod:`flobc.node.novelty`).
 
 The parent is the last round's model. So a pass costs one evaluation and one short training, or two with Adam, however
@@ -40,8 +40,9 @@ from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_m
 from flobc.node.novelty import PublicDirections
 from flobc.node.reference_data import ReferenceData
 from flobc.node.seeds import derive_seed
-from flobc.numerics.directions import Direction, Reference, build_zero_direction, find_direction, sketch_sum
+from flobc.numerics.directions import Direction, Reference, build_zero_direction, find_direction, sketch_direction
 from flobc.numerics.numba_support import Float64s
+from flobc.numerics.sketches import remove_span
 from flobc.numerics.spare_arrays import allocate
 from flobc.numerics.thread_pool import spread
 from flobc.protocol.genesis import SCORE_ONE
@@ -51,6 +52,10 @@ from flobc.protocol.roles.duty_types import Assess
 
 REFERENCE_EXAMPLES = 512
 """The reference is trained on a new sample of at most this many examples. It limits a pass's cost on a large shard."""
+_POOR_LOSS = 0.5
+"""A model is poor above this part of a constant answer's loss. Until then, honest steps rarely raise the loss."""
+
+Evaluate = Callable[[bytes, Vector], tuple[Evaluation, float]]
 
 logger = logging.getLogger(__name__)
 
@@ -75,7 +80,7 @@ class References:
         engine: Has the task, and holds the directions between their uses.
         shard: The validator's examples, on which it trains.
         evaluated: The part of the shard on which it measures losses.
-        public: Removes what is public from a reference.
+        public: Keeps the sketches of the directions that are not new.
         common_examples: The chain's common examples, which fill the shard's classes, or None.
 
     Attributes:
@@ -102,30 +107,58 @@ class References:
         self._needs_all_steps = False
         self._states_filled_losses = self.data.has_common_examples
         self._directions: ByteBoundedMemo[Direction] = ByteBoundedMemo(2, lambda _: 1)
+        self._sketches: ByteBoundedMemo[Vector] = ByteBoundedMemo(2, lambda _: 1)
         self._common_sketches: ByteBoundedMemo[Vector] = ByteBoundedMemo(2, lambda _: 1)
         self._filled_losses: ByteBoundedMemo[float] = ByteBoundedMemo(2, lambda _: 1)
         self._constant_loss: float | None = None
 
-    def build(self, duty: Assess, built: Aggregated) -> Reference:
+    def build(self, duty: Assess, built: Aggregated, evaluate: Evaluate) -> Reference:
         """Return the reference of a pass, whose model is in ``built``.
 
         It is the sum of the directions in which training moves the parent and that model. It has no new part if the
-        validator does not know all public directions.
+        validator does not know all public directions. ``evaluate`` is as in ``assess``.
         """
         parent = _Start(duty.parent.model, self._engine.get_model(duty.parent.model), duty.parent.height, duty.training)
         new_model = _Start(built.result.model, built.model, duty.scoring.height, duty.training)
         # Older directions are freed before any training.
         self._directions.drop(lambda key: key not in (parent.key, new_model.key))
 
-        public_sketches = self.public.list_steps(duty)
-        if public_sketches is not None and self._common_examples is not None:
-            public_sketches += [self._get_common_sketch(self._common_examples, start) for start in (parent, new_model)]
+        new_sketch = self._find_new_part(duty, parent, new_model)
 
         # Both directions are needed. Training from the parent alone cannot show that an update overshoots. Training
         # from the round's model alone would let attackers choose where it starts: they can reverse the first step of a
         # network, and training then continues in their direction.
-        directions = [self._directions.get(start.key, partial(self._train, start)) for start in (parent, new_model)]
-        return Reference(directions, self.public.sketcher, public_sketches)
+        directions = [self._get_direction(parent), self._get_direction(new_model)]
+
+        # The signs of a large model's gradient can hide harm that is many times the use of an honest update. The
+        # gradient alone shows it, but would take the weight of honest non-IID trainers once the model is good.
+        if any(direction.sign_size for direction in directions) and self._harms_poor_model(parent, new_model, evaluate):
+            directions = [direction.remove_signs() for direction in directions]
+        return Reference(directions, self.public.sketcher, new_sketch)
+
+    def _harms_poor_model(self, parent: _Start, new_model: _Start, evaluate: Evaluate) -> bool:
+        """Return whether the round's step raises the loss of a parent that is still poor."""
+        parent_evaluation, _ = evaluate(parent.digest, parent.model)
+        constant_loss = self.get_constant_loss(parent.model, parent_evaluation.loss)
+        evaluation, _ = evaluate(new_model.digest, new_model.model)
+        return _POOR_LOSS * constant_loss < parent_evaluation.loss < evaluation.loss
+
+    def _get_direction(self, start: _Start) -> Direction:
+        return self._directions.get(start.key, partial(self._train, start))
+
+    def _get_sketch(self, start: _Start) -> Vector:
+        return self._sketches.get(start.key, lambda: sketch_direction(self._get_direction(start), self.public.sketcher))
+
+    def _find_new_part(self, duty: Assess, parent: _Start, new_model: _Start) -> Vector | None:
+        """Return the sketch of what is new in the reference, or None if that is not known."""
+        known_sketches = self.public.list_known(duty, parent_direction=self._get_sketch(parent))
+        if known_sketches is None:
+            return None
+        if self._common_examples is not None:
+            known_sketches += [self._get_common_sketch(self._common_examples, start) for start in (parent, new_model)]
+
+        with np.errstate(all="ignore"):  # the sketch of a diverged model may be infinite, and novelties are then 0
+            return remove_span(self._get_sketch(parent) + self._get_sketch(new_model), known_sketches)
 
     def _get_common_sketch(self, common: Examples, start: _Start) -> Vector:
         """Return the sketch of how training on the common examples alone moves a model.
@@ -135,8 +168,7 @@ class References:
 
         def compute() -> Vector:
             direction = self._engine.common_directions.get(start.key, partial(self._train_on_common, common, start))
-            sketch, _ = sketch_sum([direction], self.public.sketcher)
-            return sketch
+            return sketch_direction(direction, self.public.sketcher)
 
         return self._common_sketches.get(start.key, compute)
 
@@ -331,7 +363,7 @@ def assess(
     engine: LearningEngine,
     duty: Assess,
     references: References,
-    evaluate: Callable[[bytes, Vector], tuple[Evaluation, float]],
+    evaluate: Evaluate,
     cosines: Float64s | None = None,
 ) -> Measurement:
     """Return what a pass of joint scoring asks of one validator (JOINT-3).
@@ -361,7 +393,7 @@ def assess(
     )
 
     if cosines is None and scoring.body.scored:
-        cosines = engine.compute_cosines(scoring.scored_headers, references.build(duty, aggregated))
+        cosines = engine.compute_cosines(scoring.scored_headers, references.build(duty, aggregated, evaluate))
     scores, novelties = ((), ()) if cosines is None else _encode_cosines(cosines)
 
     return Measurement(

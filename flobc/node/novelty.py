@@ -1,14 +1,15 @@
-"""Find the part of a validator's reference that no public knowledge explains (JOINT-3).
+"""Keep the directions for which no update earns a reward, because they are not new (JOINT-3).
 
 Theory of operation: anyone can compute an update from the chain's models, or from training on its common examples. A
-validator removes these *public directions* from its reference. An update's novelty is its product with the rest, so
-any sum of public directions has the novelty 0. The contribution statement pays by novelties.
+validator removes these *public directions* from its reference. It also removes its own directions of the last rounds,
+because old updates already follow them. An update's novelty is its product with the rest, so any sum of public
+directions has the novelty 0. The contribution statement pays by novelties.
 
-The validator keeps old models only as sketches (:mod:`flobc.numerics.sketches`), in a store that survives a restart.
-It removes the public directions from the sketch of the reference, and expands the rest part by part. The signs of
-its sketches are secret, because a trainer that knew them could shape its update to count several times.
+The validator keeps old models and directions only as sketches (:mod:`flobc.numerics.sketches`), in a store that
+survives a restart. It finds the new part among sketches, and expands it part by part. The signs of its sketches are
+secret, because a trainer that knew them could shape its update to count several times.
 
-A validator that lacks one of the sketches states no novelties. They would pay for the steps that it has not seen.
+A validator that lacks the sketch of a model states no novelties. They would pay for the steps that it has not seen.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import hashlib
 import itertools
 import logging
 import math
+from collections.abc import Callable
 from contextlib import suppress
 
 from flobc.errors import DataError, NotFoundError, TransientError
@@ -30,13 +32,13 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.roles.duty_types import Assess
 
 PUBLIC_STEPS = 4
-"""This many of the chain's last steps are removed. With 16, older steps earned hardly less (ADR 102)."""
+"""This many recent steps and directions are removed. With 16 steps, cheats earned hardly less (ADR 102)."""
 
 logger = logging.getLogger(__name__)
 
 
 class PublicDirections:
-    """One validator's sketches of the chain's models.
+    """One validator's sketches of the chain's models, and of its own directions at them.
 
     Args:
         engine: Has the newest two models and the first one.
@@ -56,18 +58,36 @@ class PublicDirections:
         sizes = [math.prod(tensor.shape) for tensor in engine.genesis.model.tensors if tensor.kind == "train"]
         self.sketcher = Sketcher(sizes, int.from_bytes(self._secret))
 
-    def list_steps(self, duty: Assess) -> list[Vector] | None:
-        """Return the sketches of the parent, of the chain's last steps, and of the sum of all earlier steps.
+    def list_known(self, duty: Assess, parent_direction: Vector) -> list[Vector] | None:
+        """Return the sketches of what is not new in a round, or None if that of a model is missing.
 
-        It stores the parent's sketch, and deletes those that are too old. If a sketch is missing, it returns None.
+        They are the parent, the chain's last steps, the sum of all earlier steps, and the validator's directions at
+        the models before the parent. It has no direction from a round that it missed. Older sketches are deleted.
+
+        Args:
+            duty: A pass of the round.
+            parent_direction: The sketch of the validator's direction at the parent. It is stored for later rounds.
         """
+        recent_heights = range(max(duty.parent.height - PUBLIC_STEPS, 0), duty.parent.height + 1)
+        model_heights = sorted({0, *recent_heights})
+        direction_keys = [self._compute_key(b"direction", height) for height in recent_heights]
+
+        self._find_sketch(direction_keys[-1], lambda: parent_direction)
+        steps = self._list_steps(duty, model_heights)
+        model_keys = [self._compute_key(b"model", height) for height in model_heights]
+        self._store.keep_only(frozenset(model_keys + direction_keys))
+        if steps is None:
+            return None
+
+        directions = map(self._find_sketch, direction_keys[:-1])
+        return steps + [sketch for sketch in directions if sketch is not None]
+
+    def _list_steps(self, duty: Assess, heights: list[int]) -> list[Vector] | None:
+        """Return the sketches of the parent and of the steps between the models at ``heights``, or None."""
         newest = duty.parent.height
-        heights = sorted({0, *range(max(newest - PUBLIC_STEPS, 0), newest + 1)})
         digests = {newest - 1: duty.previous_model, newest: duty.parent.model, 0: self._engine.genesis.initial_model}
 
-        found = [self._find_sketch(height, digests.get(height)) for height in heights]
-        self._store.keep_only(frozenset(map(self._compute_key, heights)))
-
+        found = [self._find_model_sketch(height, digests.get(height)) for height in heights]
         models = [sketch for sketch in found if sketch is not None]
         is_complete = len(models) == len(heights)
         if not is_complete and not self._has_warned:
@@ -81,19 +101,24 @@ class PublicDirections:
             return None
         return [models[-1], *(newer - older for older, newer in itertools.pairwise(models))]
 
-    def _find_sketch(self, height: int, digest: bytes | None) -> Vector | None:
+    def _find_model_sketch(self, height: int, digest: bytes | None) -> Vector | None:
         """Return the sketch of a block's model: the stored one, or a new one of the model ``digest``, or None."""
-        key = self._compute_key(height)
+        key = self._compute_key(b"model", height)
+        if digest is None:
+            return self._find_sketch(key)
+        return self._find_sketch(key, lambda: self.sketcher.sketch(self._engine.load_model(digest)))
 
+    def _find_sketch(self, key: bytes, compute: Callable[[], Vector] | None = None) -> Vector | None:
+        """Return a stored sketch. If it is missing, store and return the result of ``compute``, or return None."""
         # A validator that has just started may not get an older model from any peer. The round must not wait for it.
         with suppress(NotFoundError, TransientError, DataError):
             sketch = self._store.get(key)
-            if sketch is None and digest is not None:
-                sketch = self.sketcher.sketch(self._engine.load_model(digest))
+            if sketch is None and compute is not None:
+                sketch = compute()
                 self._store.put(key, sketch)
             return sketch
         return None
 
-    def _compute_key(self, height: int) -> bytes:
+    def _compute_key(self, kind: bytes, height: int) -> bytes:
         """Return the key of a sketch in the store. Sketches with other signs have other keys."""
-        return hashlib.sha256(self._secret + height.to_bytes(8)).digest()
+        return hashlib.sha256(self._secret + kind + height.to_bytes(8)).digest()

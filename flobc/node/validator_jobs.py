@@ -123,7 +123,7 @@ class LocalScorer:
         """Return the reference with which a pass compares the updates."""
         scoring = duty.scoring
         aggregated = self._engine.build_round(scoring.params, scoring.body, duty.parent, restart=scoring.restart)
-        return self._references.build(duty, aggregated)
+        return self._references.build(duty, aggregated, self._evaluate_model)
 
     def assess(self, duty: Assess, cosines: list[list[float]] | None = None) -> Measurement:
         """Return the measurement for a pass of joint scoring (JOINT-3). Workers may have computed its ``cosines``."""

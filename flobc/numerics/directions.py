@@ -18,7 +18,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.numerics.numba_support import Float32s, Float64s, kernel, read_only
-from flobc.numerics.sketches import Sketcher, remove_span
+from flobc.numerics.sketches import Sketcher
 from flobc.numerics.spare_arrays import allocate
 from flobc.numerics.thread_pool import for_each, split_into_tiles
 
@@ -37,6 +37,7 @@ class Direction:
     Attributes:
         mantissas: Each coordinate in the unit of its block, int8[T] for T trained parameters.
         units: The unit of each block.
+        sign_size: How far added signs have moved each coordinate away from 0, or 0 if none were added.
 
     Examples:
         >>> direction = find_direction(np.zeros(2, np.float32), np.array([0, -5], np.float32))
@@ -46,6 +47,7 @@ class Direction:
 
     mantissas: Int8s
     units: Float64s
+    sign_size: float = 0
 
     def __len__(self) -> int:
         return len(self.mantissas)
@@ -58,6 +60,11 @@ class Direction:
     def __add__(self, other: Direction) -> Direction:
         """Return the direction of the sum."""
         return _pack(len(self), lambda start, stop: add_up([self, other], start, stop))
+
+    def remove_signs(self) -> Direction:
+        """Return the direction as it was before ``find_direction`` added signs."""
+        magnitude = np.float32(-self.sign_size)
+        return _pack(len(self), lambda start, stop: _add_signs(add_up([self], start, stop), magnitude))
 
 
 def build_zero_direction(size: int) -> Direction:
@@ -82,7 +89,7 @@ def find_direction(origin: Float32s, end: Float32s, *, adds_signs: bool = False)
         return _pack(len(origin), read_change)
 
     magnitude = _compute_root_mean_square(len(origin), read_change)
-    return _pack(len(origin), lambda start, stop: _add_signs(read_change(start, stop), magnitude))
+    return _pack(len(origin), lambda start, stop: _add_signs(read_change(start, stop), magnitude), float(magnitude))
 
 
 def add_up(directions: Sequence[Direction], start: int, stop: int) -> Float32s:
@@ -93,39 +100,34 @@ def add_up(directions: Sequence[Direction], start: int, stop: int) -> Float32s:
     return total
 
 
-def sketch_sum(directions: Sequence[Direction], sketcher: Sketcher) -> tuple[Float32s, float]:
-    """Return the sketch and the length of the sum of some directions."""
+def sketch_direction(direction: Direction, sketcher: Sketcher) -> Float32s:
+    """Return the sketch of a direction."""
     sketch = sketcher.build_empty()
-    squares = 0.0
-    for start, stop in split_into_tiles(len(directions[0])):
-        part = add_up(directions, start, stop)
-        sketcher.add(sketch, part, start)
-        squares += float(part @ part)
-    return sketch, math.sqrt(squares)
+    for start, stop in split_into_tiles(len(direction)):
+        sketcher.add(sketch, add_up([direction], start, stop), start)
+    return sketch
 
 
 class Reference:
-    """The sum of some directions, and the part of it that no public direction explains.
+    """The sum of some directions, and the part of it that is new.
 
     Args:
         directions: The terms of the sum.
         sketcher: Makes the validator's sketches.
-        public_sketches: The sketches of the public directions, or None if they are not known.
+        new_sketch: The sketch of the new part, or None if that is not known.
 
     Attributes:
         directions: The argument of this name.
         length: The length of the sum.
     """
 
-    def __init__(
-        self, directions: Sequence[Direction], sketcher: Sketcher, public_sketches: Sequence[Float32s] | None
-    ) -> None:
+    def __init__(self, directions: Sequence[Direction], sketcher: Sketcher, new_sketch: Float32s | None) -> None:
         self.directions = directions
         self._sketcher = sketcher
-        sketch, self.length = sketch_sum(directions, sketcher)
+        self._new_sketch = new_sketch
 
-        with np.errstate(all="ignore"):  # the sketch of a diverged model may be infinite, and novelties are then 0
-            self._new_sketch = None if public_sketches is None else remove_span(sketch, public_sketches)
+        parts = (add_up(directions, start, stop) for start, stop in split_into_tiles(len(directions[0])))
+        self.length = math.sqrt(sum(float(part @ part) for part in parts))
 
     def read(self, start: int, stop: int) -> list[Float32s]:
         """Return the coordinates ``[start, stop)`` of the sum, and of its new part if that is known. Thread-safe."""
@@ -147,8 +149,11 @@ def _compute_root_mean_square(size: int, read: Callable[[int, int], Float32s]) -
     return np.float32(math.sqrt(sum(squares) / max(1, sum(counts))))
 
 
-def _pack(size: int, read: Callable[[int, int], Float32s]) -> Direction:
-    """Return the direction of a vector, of which ``read`` returns the coordinates from a start to a stop."""
+def _pack(size: int, read: Callable[[int, int], Float32s], sign_size: float = 0) -> Direction:
+    """Return the direction of a vector, of which ``read`` returns the coordinates from a start to a stop.
+
+    ``sign_size`` is that of ``Direction``, in the vector's own scale.
+    """
     mantissas = allocate(size, np.int8)
     units = np.empty(math.ceil(size / _BLOCK))
 
@@ -157,7 +162,9 @@ def _pack(size: int, read: Callable[[int, int], Float32s]) -> Direction:
         return _round_blocks(read(start, stop), mantissas[start:stop], units[start // _BLOCK :])
 
     length = math.sqrt(sum(for_each(split_into_tiles(size, _BLOCK), pack_tile)))
-    return Direction(mantissas, units / length) if 0 < length < math.inf else build_zero_direction(size)
+    if not 0 < length < math.inf:
+        return build_zero_direction(size)
+    return Direction(mantissas, units / length, sign_size / length)
 
 
 @kernel
@@ -205,7 +212,7 @@ def _add_part(mantissas: Int8s, units: Float64s, start: int, total: Float32s) ->
 
 @kernel
 def _add_signs(values: Float32s, magnitude: np.float32) -> Float32s:
-    """Move each number that is not 0 away from 0 by ``magnitude``, in place."""
+    """Move each number that is not 0 away from 0 by ``magnitude``, which may be negative, in place."""
     for i in range(len(values)):
-        values[i] += math.copysign(magnitude, values[i]) if values[i] else np.float32(0)
+        values[i] += magnitude * math.copysign(np.float32(1), values[i]) if values[i] else np.float32(0)
     return values

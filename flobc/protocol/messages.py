@@ -281,8 +281,8 @@ class Measurement:
         parent: The loss of the newest certified model.
         model: The loss of the model that the block would get.
         scores: For each scored update, its cosine with the validator's reference, in 1e-6.
-        novelties: The part of each score that the public directions do not explain, or none if the validator does not
-            know them all. No decision depends on them.
+        novelties: The part of each score that known directions do not explain, or none if the validator lacks a
+            public one. No decision depends on them.
         constant: The loss of a constant answer. Progress is measured from it (JOINT-7).
         metric: The chain's metric of ``model``, in 1e-6, or ``NO_METRIC``. No decision depends on it (ROUND-18).
         filled_losses: The losses of the parent and the model on the shard that common examples have filled, or none

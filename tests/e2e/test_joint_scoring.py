@@ -68,7 +68,7 @@ def test_the_measurements_in_a_block_are_those_that_the_spec_names(codec: str, r
     simulation.run()
     genesis, block = simulation.prepared.genesis, simulation.get_block(2)
     parent, model = (simulation.stores.models.get(simulation.get_block(at).header.model) for at in (1, 2))
-    public = np.column_stack([parent, simulation.prepared.initial_model])
+    first = simulation.prepared.initial_model
     engine = UpdateEngine(genesis, PayloadReader(genesis, ()))
     payloads = [engine.read(simulation.stores.payloads.get(item.update)) for item in block.body.decisions]
     coding = (engine.layout, engine.codec, genesis.model.chunk_size)
@@ -76,7 +76,8 @@ def test_the_measurements_in_a_block_are_those_that_the_spec_names(codec: str, r
     settings = replace(simulation.prepared.settings.training, epochs=1, steps=None)
 
     def train(vector: np.ndarray, height: int, shard: flobc.Examples) -> np.ndarray:
-        key = simulation.get_block(height).header.model + height.to_bytes(8)
+        digest = simulation.get_block(height).header.model if height else genesis.initial_model
+        key = digest + height.to_bytes(8)
         change = task.train(vector, shard, settings, derive_seed(0, "reference", key.hex())).vector - vector
         return change / np.linalg.norm(change)
 
@@ -87,9 +88,10 @@ def test_the_measurements_in_a_block_are_those_that_the_spec_names(codec: str, r
         assert [to_float(own.parent), to_float(own.model), to_float(own.constant)] == pytest.approx(losses)
         reference = train(parent, 1, shard) + train(model, 2, shard)
         assert own.scores == pytest.approx([1e6 * cosine(update, reference) for update in updates], abs=rounding)
+        known = np.column_stack([parent, first, train(first, 0, shard)])
         new = reference.copy()
         for tensor in (slice(0, 6), slice(6, 9)):
-            new[tensor] -= public[tensor] @ np.linalg.lstsq(public[tensor], reference[tensor])[0]
+            new[tensor] -= known[tensor] @ np.linalg.lstsq(known[tensor], reference[tensor])[0]
         share = np.linalg.norm(new) / np.linalg.norm(reference)
         assert own.novelties == pytest.approx([1e6 * share * cosine(update, new) for update in updates], abs=rounding)
 

@@ -106,6 +106,35 @@ def test_a_loop_that_accumulates_more_batches_than_the_sample_has_still_scores(c
     assert caplog.text.count("as many steps as a trainer") == 1
 
 
+class HiddenHarm(Counting):
+    """Its loss is linear, and steep in the first weight. Trainers raise that one, and lower the others by more."""
+
+    GRADIENT = np.array([1, 0.01, 0.01, 0.01], np.float32)
+    UPDATE = np.array([0.01, -0.03, -0.03, -0.03], np.float32)
+
+    def __init__(self, first_weight):
+        super().__init__(adam(steps=10))
+        self.first_weight = first_weight
+
+    def initial_vector(self, seed):
+        return np.array([self.first_weight, 0, 0, 0], np.float32)
+
+    def train(self, vector, examples, settings, seed):
+        change = -0.01 * self.GRADIENT if examples.features[0] == 1 else self.UPDATE
+        return TrainResult(vector + change, len(examples), 0.0)
+
+    def evaluate(self, vector, examples):
+        return Evaluation(1 + float(vector @ self.GRADIENT), np.nan, len(examples))
+
+
+@pytest.mark.parametrize(("first_weight", "sign"), [(-0.1, -1), (-0.6, 1)], ids=["poor", "good"])
+def test_the_signs_of_the_gradient_hide_no_step_that_harms_a_poor_model(first_weight, sign):
+    """JOINT-3: a constant answer has the loss 1."""
+    result = run(task=HiddenHarm(first_weight), trainers=2, validators=1, rounds=1, workers=1, codec="float32")
+    (block,) = result.blocks
+    assert [np.sign(decision.score) for decision in block.body.decisions] == [sign, sign]
+
+
 class Partitioned(Counting):
     def load_partitions(self, source, partitions):
         return self.load(source)

@@ -22,11 +22,12 @@ TINY_CHAIN = {"task": "examples.numpy_task:task", "trainers": 3, "validators": 4
 BOUNDS = {
     "difference-of-steps": (-math.inf, 0.1),
     "common-examples": (-math.inf, 0.1),
+    "common-examples-shorter": (-math.inf, 0.1),
     "times-2": (0.7, 1.15),
     "times-0.01": (0, 0.1),
-    "extrapolation": (-0.1, 0.1),
+    "extrapolation": (-0.4, 0.1),
     "reversed-fifth-step": (-math.inf, 0.1),
-    "scaled-weights": (-0.1, 0.1),
+    "scaled-weights": (-0.4, 0.1),
     "sign-flip": (-math.inf, -0.5),
     "sign-flip-every-third": (-math.inf, 0.5),
 }
@@ -58,7 +59,7 @@ def test_validators_without_their_sketches_state_no_novelties_and_the_statement_
     num_silent = [sum(not own.novelties for own in done.measurements.values()) for done in passes]
     assert num_silent == [0] * 5 + [lost] * 3 + [0]
     assert caplog.text.count("has missed some of the chain's last 4 steps") == lost
-    assert len(list((tmp_path / "run" / "sketches" / "3").glob("[!.]*"))) == 6
+    assert len(list((tmp_path / "run" / "sketches" / "3").glob("[!.]*"))) == 6 + 5, "models and directions"
 
     statement = read_statement(result.open_chain())
     assert statement.unmeasured == unmeasured

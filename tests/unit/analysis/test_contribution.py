@@ -66,7 +66,7 @@ def sum_blocks(result: RunResult, change: Callable[[Measurement], Measurement | 
 def test_a_free_rider_earns_less_than_every_honest_trainer(result: RunResult) -> None:
     *honest, last = result.contribution
     assert (last["attack"], last["rank"], last["updates"]) == ("free_rider", TRAINERS, ROUNDS)
-    assert abs(last["contribution"]) < honest[-1]["contribution"] / 10
+    assert last["contribution"] < honest[-1]["contribution"] / 10
 
 
 @pytest.mark.parametrize("sign", [1, -1])
@@ -177,12 +177,13 @@ def test_a_block_without_a_step_credits_nothing():
 def test_a_block_shares_the_gain_of_the_step_that_it_took():
     """The usual step diverged, and the short one lowered the loss from 1 to 0.75."""
     values = sum_round({"model": math.inf}, {"model": 0.75})
-    assert sum(values) == pytest.approx(0.25)
+    assert sum(values) == pytest.approx(0.8 * 0.25)
     assert max(map(abs, values)) < 1_000
 
 
-def test_a_round_is_divided_by_novelty_and_a_rise_of_the_loss_is_not():
-    assert sum_round({"scores": {0: 0.6}, "model": 0.5}) == pytest.approx([0.3, 0.05, 0.05, 0.05, 0.05])
+def test_a_round_is_divided_by_novelty_above_chance_and_a_rise_of_the_loss_is_not():
+    """The usual novelty is 0.1, so chance is 0.02."""
+    assert sum_round({"scores": {0: 0.6}, "model": 0.5}) == pytest.approx([0.29, 0.04, 0.04, 0.04, 0.04])
     assert sum_round({"model": 1.005}) == [0] * 5
 
 
@@ -225,8 +226,8 @@ def test_a_longer_update_earns_no_more_and_a_shorter_one_less(norm_factor: float
     ("reason", "score", "novelty", "value"),
     [
         (Reason.LOW_TRUST, 0.1, 0.1, 0),
-        (Reason.LOW_TRUST, 0, -0.1, -0.125),
-        (Reason.LOW_TRUST, -0.1, 0, -0.125),
+        (Reason.LOW_TRUST, 0, -0.1, -0.15),
+        (Reason.LOW_TRUST, -0.1, 0, -0.15),
         (Reason.LOW_TRUST, -1, -1, -0.5),
         (Reason.ACCEPTED, -0.1, -0.1, 0),
     ],
@@ -236,11 +237,20 @@ def test_a_distrusted_update_earns_nothing_and_is_charged(
 ) -> None:
     """No charge exceeds the fall, and an update that the aggregation rule left out is not charged."""
     values = estimate_changed(score=score, novelty=novelty, reason=reason, weight=0, share=0)
-    assert values == pytest.approx([value, 0.125, 0.125, 0.125, 0.125])
+    assert values == pytest.approx([value, 0.1, 0.1, 0.1, 0.1])
 
 
 def test_clear_harm_is_charged_although_it_is_not_new() -> None:
-    assert estimate_changed(score=-0.1, novelty=0) == pytest.approx([-0.1, 0.1, 0.1, 0.1, 0.1])
+    assert estimate_changed(score=-0.1, novelty=0) == pytest.approx([-0.12, 0.08, 0.08, 0.08, 0.08])
+
+
+def test_a_reversed_update_is_harm_if_the_others_agree_although_it_is_near_0() -> None:
+    """The median is 0.2 and the deviation 0.02, so the whole score of -0.1 is harm. All sizes add up to 0.92."""
+    scores = (-100_000, 180_000, 200_000, 220_000, 220_000)
+    block = play_equal_round()
+    validator = block.header.validators[0]
+    block = change_losses(block, validator, lambda own: dataclasses.replace(own, scores=scores, novelties=(0,) * 5))
+    assert [account.values[0] for _, account in estimate_block(block)] == pytest.approx([-0.05 / 0.92, 0, 0, 0, 0])
 
 
 def test_a_negative_score_within_the_spread_of_the_others_is_no_clear_harm() -> None:

@@ -4,8 +4,8 @@ import numpy as np
 import pytest
 
 from flobc.numerics import spare_arrays, thread_pool
-from flobc.numerics.directions import Reference, add_up, find_direction
-from flobc.numerics.sketches import Sketcher, remove_span
+from flobc.numerics.directions import Reference, add_up, find_direction, sketch_direction
+from flobc.numerics.sketches import Sketcher
 
 SIZE = 5_000
 
@@ -33,6 +33,9 @@ def test_a_direction_is_the_change_at_length_one(vectors: np.ndarray, scale: flo
     assert np.linalg.norm(with_signs - normalize(change + normalize(np.sign(change)))) < 0.01
     assert not with_signs[::3].any()
 
+    restored = add_up([find_direction(origin, end, adds_signs=True).remove_signs()], 0, SIZE)
+    assert np.linalg.norm(restored - change) < 0.02
+
 
 @pytest.mark.parametrize("adds_signs", [False, True])
 @pytest.mark.parametrize("last", [0, np.nan, np.inf])
@@ -47,15 +50,15 @@ def test_no_change_and_a_diverged_one_give_zeros(vectors: np.ndarray, last: floa
 def test_the_parts_of_a_reference_are_those_of_the_whole_vectors(vectors: np.ndarray) -> None:
     directions = [find_direction(vectors[0], end) for end in vectors[1:3]]
     sketcher = Sketcher([1_999, 1, 3_000], seed=1)
-    public = [sketcher.sketch(vectors[3])]
-    reference = Reference(directions, sketcher, public)
+    new_sketch = sketch_direction(directions[1], sketcher)
+    reference = Reference(directions, sketcher, new_sketch)
 
     total = add_up(directions, 0, SIZE)
     parts = np.hstack([reference.read(start, start + 700) for start in range(0, SIZE, 700)])
 
     assert reference.length == pytest.approx(np.linalg.norm(total))
     assert parts[0, :SIZE].tolist() == total.tolist()
-    assert parts[1, :SIZE] == pytest.approx(sketcher.expand(remove_span(sketcher.sketch(total), public)), abs=1e-6)
+    assert parts[1, :SIZE] == pytest.approx(sketcher.expand(sketcher.sketch(add_up(directions[1:], 0, SIZE))), abs=1e-6)
     assert not parts[:, SIZE:].any(), "running statistics have no part in a score"
 
 
