@@ -14,7 +14,7 @@ from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import UsageError
 from flobc.host.process_memory import collecting_rarely
 from flobc.learning.frameworks.pytorch.device import set_device
-from flobc.learning.frameworks.thread_limits import count_training_threads, prepare_training_thread
+from flobc.learning.frameworks.thread_limits import count_training_threads, limit_threads, prepare_training_thread
 from flobc.learning.privacy.accountant import count_affordable
 from flobc.learning.privacy.dp_sgd import require_gradients
 from flobc.learning.task_api.calls import assign_node, describe_missing_feedback, is_stateful, prefers_many
@@ -122,6 +122,9 @@ def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> Loaded
 
     set_device(settings.device)
     task = get_agreed_task(genesis.task, genesis.code)
+    # This thread checks the model as all nodes do. More threads would stay behind, and slow those of the training down.
+    limit_threads()
+
     # The data is loaded before the models are compared, because some tasks need examples to build their model.
     assignment = settings.get_shard_assignment()
     all_shards = build_training_shards(task, assignment)

@@ -17,7 +17,7 @@ from tests.support.settings import make_settings
 
 
 def test_evaluations_of_updates_that_never_arrive_do_not_fill_the_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Under ``ssp``, trainers abandon an update in every round."""
+    """A simulation may sign an update ahead of time, and then stop its training."""
     monkeypatch.setattr(scoring, "MAX_AHEAD", 2)
     settings = make_settings(task="examples.numpy_task:task", trainers=2, validators=2)
     task = get_task(settings.task)

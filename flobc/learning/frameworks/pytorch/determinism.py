@@ -8,7 +8,7 @@ state of its own sequence, and restores them afterwards. This works for every op
 Models that draw no random numbers run in parallel and never wait.
 :func:`~flobc.learning.frameworks.pytorch.model_probe.probe` finds out whether a model draws any.
 
-The result of a sum depends on how many threads compute it. So each worker calls
+The result of a sum depends on how many threads compute it. So each worker whose results must be repeatable calls
 :func:`~flobc.learning.frameworks.thread_limits.limit_threads`.
 """
 
