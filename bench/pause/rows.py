@@ -43,7 +43,8 @@ RESNET = System(
     rounds=1,
     warm_up_rounds=2,  # the pause after the first training includes the validator's first use of torch
 )
-SHORT_RESNET = replace(RESNET, options=f"{RESNET.options} --steps 20", warm_up_rounds=1)
+SHORT_RESNET = replace(RESNET, options=f"{RESNET.options} --steps 20", warm_up_rounds=1, rounds=7)
+"""A single training of a second varies by a tenth with what else runs, so the median of several counts."""
 PACED = System("paced.py:task", trainers=2, validators=1, options="--sync bsp", rounds=3)
 
 FAR = Distance(round_trip_s=0.08, bits_per_s=1e9)

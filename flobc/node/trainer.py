@@ -433,8 +433,9 @@ class TrainerNode:
 
         if duty.k > 0 and not self._is_stoppable:
             warn_once(
-                f"Trainers wait for the block after each update, as with --sync bsp, because a training of "
-                f"{self._context.engine.task.name} has only one step or cannot be stopped; see `flobc docs choose-values`."
+                "Trainers wait for the block after each update, as with --sync bsp, because a training of "
+                f"{self._context.engine.task.name} has only one step or cannot be stopped; see "
+                "`flobc docs choose-values`."
             )
             return False
         return True
