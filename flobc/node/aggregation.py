@@ -162,14 +162,23 @@ class UpdateEngine:
             return CheckedPayload(None, Fault.NORM_MISMATCH)
         return CheckedPayload(candidate, Fault.NONE)
 
-    def multiply(self, headers: Sequence[UpdateHeader], read: ReadUpdate, reference: Reference) -> Float64s:
+    def open_updates(self, headers: Sequence[UpdateHeader], read: ReadUpdate, cached_bytes: int = 0) -> EncodedSource:
+        """Return accepted updates for ``multiply``. If they fit into ``cached_bytes``, they are decoded only once.
+
+        Raises:
+            LocalProtocolError: If a payload is faulty.
+        """
+        with _requiring_no_fault():
+            payloads = [read(header.update_id, header) for header in headers]
+            return EncodedSource(payloads, *self._coding, cached_bytes=cached_bytes)
+
+    def multiply(self, source: EncodedSource, reference: Reference) -> Float64s:
         """Return the dot products of accepted updates with a reference. This is not exact; it serves scoring.
 
         Neither an update nor the reference is decoded as a whole.
 
         Args:
-            headers: The updates.
-            read: Returns the readable chunks of one of them.
+            source: The updates, from ``open_updates``.
             reference: Gives one or two vectors.
 
         Returns:
@@ -178,7 +187,7 @@ class UpdateEngine:
         Raises:
             LocalProtocolError: If a payload is faulty.
         """
-        positions = range(len(headers))
+        positions = range(len(source))
         block_size = max(1, _CACHED_NUMBERS // min(self.layout.size, self.genesis.model.chunk_size))
 
         def multiply_chunk(index: int) -> Float64s:
@@ -194,7 +203,6 @@ class UpdateEngine:
                 return np.array([[row.dot(part) for part in parts] for rows in blocks for row in rows], np.float64)
 
         with _requiring_no_fault():
-            source = EncodedSource([read(header.update_id, header) for header in headers], *self._coding, caches=False)
             products: Float64s = np.sum(for_each(range(len(source.parts)), multiply_chunk), axis=0)
         return products
 

@@ -32,6 +32,7 @@ from flobc.node.plugin_calls import PluginRound, score_by_plugin
 from flobc.node.round_results import Summand, WeightedUpdate, build_unchanged_result, get_inputs, get_optimizer_state
 from flobc.node.step_computation import StateMemory
 from flobc.numerics.aggregation.weighted_mean import PartialSums, compute_partial_sum, compute_peaks
+from flobc.numerics.codecs.chunking import EncodedSource
 from flobc.numerics.directions import Direction, Reference
 from flobc.numerics.flat_vectors import NORM_BITS
 from flobc.numerics.numba_support import Float64s
@@ -192,6 +193,7 @@ class LearningEngine:
         reader: Decrypts payloads. By default, only open payloads can be read.
         steps: Receives the step of each round, if other nodes need it.
         saves_memory: Whether to keep waiting vectors in temporary files, and to assess for one validator at a time.
+        decoded_bytes: If a round's dense updates fit into this, they stay decoded for the other validators.
         overwrites_state: Whether a round gives only the digests of the new moments and residual. ``advance`` must then
             follow its certificate, and writes them over the old ones.
 
@@ -212,6 +214,7 @@ class LearningEngine:
         steps: StepStore | None = None,
         *,
         saves_memory: bool = False,
+        decoded_bytes: int = 0,
         overwrites_state: bool = False,
     ) -> None:
         self.task = task
@@ -224,6 +227,7 @@ class LearningEngine:
         self._load_payload = load_payload
 
         self._saves_memory = saves_memory
+        self._decoded_bytes = 0 if saves_memory else decoded_bytes
         self._state_memory = StateMemory.NEW
         if overwrites_state:
             self._state_memory = StateMemory.NONE
@@ -246,6 +250,7 @@ class LearningEngine:
 
         # Caches of whole rounds. Validators in one process are at nearly the same pass, so only the newest one is kept.
         self._built = ByteBoundedMemo[Aggregated](0, lambda _: 1, minimum=1)
+        self._scored = ByteBoundedMemo[EncodedSource](0, lambda _: 1, minimum=int(self._decoded_bytes > 0))
         self._results = ByteBoundedMemo[RoundResult](4096, lambda result: 32 + len(result.shares))
 
     def hold(self, direction: Direction) -> Direction:
@@ -338,8 +343,10 @@ class LearningEngine:
             NotFoundError: If a payload is not stored.
             LocalProtocolError: If a payload is faulty.
         """
+        key = hashlib.sha256(b"".join(header.update_id for header in headers)).digest()
+        open_updates = partial(self._updates.open_updates, headers, self._read_update, self._decoded_bytes)
         with spread():
-            products = self._updates.multiply(headers, self._read_update, reference)
+            products = self._updates.multiply(self._scored.get(key, open_updates), reference)
         for direction in reference.directions:
             release(direction.mantissas)
 
@@ -406,7 +413,9 @@ class LearningEngine:
 
     def _aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         """Do the work of ``aggregate``, without its cache."""
-        self.common_directions.clear()  # scoring is over
+        # Scoring is over, so what it has cached is freed first.
+        self.common_directions.clear()
+        self._scored.clear()
 
         restart = closed.template.restart
         if not get_inputs(closed.body):

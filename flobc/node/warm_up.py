@@ -63,7 +63,8 @@ def warm_up_validator(genesis: Genesis) -> None:
         engine.check(header, base=None, read=lambda: chunks)
         direction = find_direction(model, model + 1, adds_signs=True)
         sketcher = Sketcher([_MODEL_SIZE], seed=0)
-        engine.multiply([header], lambda *_: chunks, Reference([direction], sketcher, sketcher.sketch(model)))
+        reference = Reference([direction], sketcher, sketcher.sketch(model))
+        engine.multiply(engine.open_updates([header], lambda *_: chunks), reference)
     else:
         engine.check(header, base=model, read=lambda: chunks)
 

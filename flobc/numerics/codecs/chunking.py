@@ -287,14 +287,20 @@ class EncodedSource(UpdateSource):
         layout: Which coordinates are trained, and which are running statistics.
         codec: The codec of the trained coordinates.
         chunk_size: The number of coordinates in a chunk.
-        caches: Whether decoded chunks stay in memory, if all of them fit into ``MAX_CACHED_BYTES``.
+        cached_bytes: Decoded chunks stay in memory if all of them fit into this.
 
     Raises:
         PayloadFault: An update has the wrong number of chunks. Reading raises it for an invalid chunk.
     """
 
     def __init__(
-        self, updates: Sequence[Sequence[bytes]], layout: Layout, codec: Codec, chunk_size: int, *, caches: bool = True
+        self,
+        updates: Sequence[Sequence[bytes]],
+        layout: Layout,
+        codec: Codec,
+        chunk_size: int,
+        *,
+        cached_bytes: int = MAX_CACHED_BYTES,
     ) -> None:
         self._updates = updates
         self._decoder = _Decoder(layout, codec)
@@ -306,7 +312,7 @@ class EncodedSource(UpdateSource):
         self._squares: dict[tuple[int, int], Squares] = {}
         self._decoded: dict[tuple[int, int], Float32s] = {}
         decoded_bytes = 4 * layout.size * len(updates)  # as float32
-        self._caches = caches and decoded_bytes <= MAX_CACHED_BYTES
+        self._caches = decoded_bytes <= cached_bytes
 
     def __len__(self) -> int:
         return len(self._updates)

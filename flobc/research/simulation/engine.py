@@ -60,6 +60,7 @@ from flobc.protocol.sync_schemes import is_base_allowed
 from flobc.research.attacks.attacker_builder import fit_attack
 from flobc.research.simulation.attacker_knowledge import Adversary
 from flobc.research.simulation.memory_budget import (
+    DECODED_BYTES,
     HELD_BYTES,
     LARGE_BYTES,
     count_model_bytes,
@@ -264,6 +265,7 @@ class SimulationEngine:
             cache_bytes=HELD_BYTES if self._holds_updates else 0,
             reader=PayloadReader(genesis, deps.prepared.validators),
             saves_memory=count_model_bytes(genesis) > LARGE_BYTES,
+            decoded_bytes=DECODED_BYTES if self._settings.validators > 1 else 0,
         )
 
     def _build_adversary(self) -> Adversary:

@@ -19,6 +19,9 @@ from flobc.protocol.genesis import Genesis
 HELD_BYTES = 1 << 28
 """The updates of a round stay in memory if they need at most this much."""
 
+DECODED_BYTES = HELD_BYTES // 2
+"""If the decoded updates of a round need at most this much, the first validator decodes them for all."""
+
 LARGE_BYTES = 1 << 25
 """With a larger model, memory counts more than time: validators take turns, and keep what waits in files."""
 

@@ -61,7 +61,7 @@ def test_no_function_grows_faster_than_the_number_of_trainers(sync: str, has_net
 
 
 def test_shortcuts_save_work_and_give_the_same_chain(monkeypatch: pytest.MonkeyPatch) -> None:
-    """ROUND-8, JOINT-3: only attackers' updates are checked, and updates share jobs."""
+    """ROUND-8, JOINT-3: only attackers' updates are checked, updates are decoded for all validators, and share jobs."""
     calls: list[str] = []
 
     def count_calls(owner: type, name: str) -> None:
@@ -81,13 +81,16 @@ def test_shortcuts_save_work_and_give_the_same_chain(monkeypatch: pytest.MonkeyP
         return result.state.head_digest, counts
 
     count_calls(UpdateEngine, "check")
+    count_calls(UpdateEngine, "open_updates")
     count_calls(LocalScorer, "score")
     head, fewer = run_chain()
 
     monkeypatch.setattr(LearningEngine, "remember_faultless", lambda *_: None)
+    monkeypatch.setattr(engine, "DECODED_BYTES", 0)
     monkeypatch.setattr(engine, "can_check_together", lambda _: False)
     plain_head, more = run_chain()
 
     assert head == plain_head
     assert (fewer["check"], more["check"]) == (2 * 7, 2 * 70)
+    assert fewer["open_updates"] < more["open_updates"]
     assert fewer["score"] < more["score"]
