@@ -273,12 +273,12 @@ class Stores:
         models: The newest models, by digest.
         blocks: The certified blocks.
         seals: Each validator's last seal.
+        open_sketches: Opens the store in which the validator with this number keeps its sketches.
         keep_payloads: Whether payloads stay after their round, so that models can be recomputed.
         record_test: Stores the result of a model's test.
         noise_key: The key from which all training noise is derived. The trainers' keys follow from the seed, which
             others can guess (PRIV-14). It is None in simulations and with ``--task-noise seeded``.
         open_residuals: Opens the store of residuals of the trainer with this number.
-        open_sketches: Opens the store in which the validator with this number keeps its sketches of models.
         state_directory: Where trainers keep their own states. It is None for a run in memory.
     """
 
@@ -287,11 +287,11 @@ class Stores:
     models: ModelStore
     blocks: BlockStore
     seals: SealStore
+    open_sketches: Callable[[int], ModelStore]
     keep_payloads: bool = True
     record_test: Callable[[TestReport], None] = lambda _: None
     noise_key: Identity | None = None
     open_residuals: Callable[[int], ModelStore] = lambda _: MemoryModels()
-    open_sketches: Callable[[int], ModelStore] = lambda _: MemoryModels()
     state_directory: Path | None = None
 
 
@@ -303,6 +303,7 @@ def build_memory_stores(genesis: Genesis, *, keep_payloads: bool = True) -> Stor
         models=MemoryModels(),
         blocks=MemoryBlocks(build_initial_state(genesis).head_digest),
         seals=MemorySeals(),
+        open_sketches=functools.cache(lambda _: MemoryModels()),  # they last if a validator restarts
         keep_payloads=keep_payloads,
     )
 

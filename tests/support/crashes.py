@@ -29,11 +29,11 @@ class KillSwitch:
             self.count += 1
 
     def guard(self, stores: Stores) -> Stores:
-        """The same stores, none of which writes any more after the last allowed write."""
+        """The same stores, none of which writes any more after the last allowed write, except those of sketches."""
         guarded: list[Any] = [
             Mortal(store, self) for store in (stores.log, stores.payloads, stores.models, stores.blocks, stores.seals)
         ]
-        return Stores(*guarded, stores.keep_payloads, noise_key=stores.noise_key)
+        return Stores(*guarded, stores.open_sketches, stores.keep_payloads, noise_key=stores.noise_key)
 
 
 class Mortal:

@@ -179,7 +179,6 @@ class SimulationEngine:
         self._trainers = self._build_trainers()
         self._nodes: Sequence[ValidatorNode] = ()
         self._scorers: list[LocalScorer] = []
-        self._open_sketches = functools.cache(stores.open_sketches)  # they last if a validator restarts
         self.refusals: dict[int, str] = {}
 
         # The payloads that trainers in this process have signed, by update id. They need no check of the signature.
@@ -387,7 +386,7 @@ class SimulationEngine:
     def _build_scorer(self, kind: type[LocalScorer], index: int) -> LocalScorer:
         """Return the scorer of a validator, and note if it refuses the common examples."""
         deps = self._deps
-        public = PublicDirections(self._engine, self._open_sketches(index), deps.prepared.validators[index])
+        public = PublicDirections(self._engine, deps.stores.open_sketches(index), deps.prepared.validators[index])
         scorer = kind(self._engine, deps.shards.validators[index], public, deps.shards.common_examples)
         if scorer.refusal:
             name = deps.prepared.names[deps.prepared.validators[index].public_key]

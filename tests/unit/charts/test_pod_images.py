@@ -116,7 +116,7 @@ def list_called(script: str) -> set[str]:
         elif is_first and word not in BEFORE_A_COMMAND and not re.match(r"\w+=|>", word):
             called.add(word)
             is_first = False
-    return called - BUILTINS - functions
+    return called - BUILTINS - functions - {"for"}  # like a program, it is followed by words that are no commands
 
 
 def list_commands(container: Container) -> Iterator[list[str]]:
@@ -145,10 +145,11 @@ def test_the_programs_of_a_script_are_found() -> None:
     script = """
         own() { mv a b; } # curl
         if [ "$(id -u)" = $((1 + 2)) ]; then A=b own | grep -P "a; b" >&2; fi
+        for name in a b; do rm "$name"; done
         exec java \\
             -version
     """
-    assert list_called(script) == {"mv", "id", "grep", "java"}
+    assert list_called(script) == {"mv", "id", "grep", "rm", "java"}
 
 
 def test_the_table_has_exactly_the_images_and_tags_in_use() -> None:
