@@ -5,8 +5,8 @@ validators look at the model that all updates make together. Each trains it brie
 update by how far this training continues it or undoes it. This module answers two questions from those measurements.
 
 - *Which trainers keep their weight?* ``compute_evidence`` compares each update's *effect* with that of a usual one.
-  Once a model has converged, all effects are small, and their signs follow from the few examples that a validator has.
-  So the chain remembers how large effects once were, and harm far below that is *noise*, not evidence.
+  Once a model has converged, the signs of all effects follow from the few examples that a validator has. So the chain
+  remembers how much of an effect was *noise* (``compute_noise_level``), and harm below that is no evidence.
 - *May the block take this step?* ``is_regression`` compares the model's loss with the losses of the last rounds.
   ``has_overshot`` is the stricter test for a step with the server's momentum.
 
@@ -42,12 +42,10 @@ It is the same for both signs. Otherwise scores that are mostly noise, as with p
 NOISE_SHARE_PPM = 100_000
 """Effects and lengths below this share of the largest usual ones so far are noise (JOINT-6, AGG-W10).
 
-After convergence, honest updates do lasting harm of up to a tenth of the first rounds' effects (ADR 103).
+After convergence with SGD, honest updates do lasting harm of up to a tenth of the first rounds' effects (ADR 103).
 """
-FITTED_HARM = 2
-"""The harm, in usual effects, that is tolerated if the model fits perfectly. Honest small shards do up to 1.5."""
 PROGRESS_POWER = 4
-"""That tolerance grows with this power of the progress. With the power 1, attackers stalled a model halfway."""
+"""An effect's share of noise grows with this power of the progress. With 1, attackers stalled a model halfway."""
 RECENT_ROUNDS = 4
 """The limit for the loss follows the mean over this many rounds. It allows a step back of one and a half rounds."""
 MAX_PASSES = 4
@@ -160,11 +158,28 @@ def compute_usual_effect(effects: Sequence[Effects]) -> int:
     return median_low(validator_effects.usual_size for validator_effects in effects)
 
 
+def compute_noise_level(usual_effect: int, progress: int) -> int:
+    """Return how much of a round's usual effect is noise (JOINT-6). The chain keeps the highest level of all rounds.
+
+    The better a model fits, the more honest updates only cancel each other. Adam's updates then stay long, and
+    overfitting raises the loss again, so the level must not fall with the progress.
+
+    Args:
+        usual_effect: The round's usual effect (``compute_usual_effect``).
+        progress: The validators' lower median of the model's progress, in 1e-6 (``compute_progress``).
+
+    Examples:
+        >>> [compute_noise_level(1600, progress) for progress in (0, PPM // 2, PPM)]
+        [160, 260, 1760]
+    """
+    share_ppm = NOISE_SHARE_PPM + progress**PROGRESS_POWER // PPM ** (PROGRESS_POWER - 1)
+    return usual_effect * share_ppm // PPM
+
+
 def compute_evidence(
     effects: Sequence[Effects],
     *,
     noise: int,
-    progress: int,
     trust: Sequence[int],
     is_established: Sequence[bool],
     doubted: int,
@@ -177,7 +192,6 @@ def compute_evidence(
     Args:
         effects: The effects for each validator.
         noise: The chain's noise level, in the unit of the effects.
-        progress: The validators' lower median of the model's progress, in 1e-6 (``compute_progress``).
         trust: The trust of each update's trainer before the round, in 1e-6.
         is_established: For each update, whether its trainer is established. One must be.
         doubted: The number of validators that may lie (``count_doubted``).
@@ -187,7 +201,7 @@ def compute_evidence(
 
         >>> honest = Effects(values=(90, 90, -110), usual_size=90, shared_harm=0)
         >>> liar = Effects(values=(0, 0, 1000), usual_size=0, shared_harm=0)
-        >>> shared = {"progress": 0, "trust": [PPM] * 3, "is_established": [True] * 3, "doubted": 1}
+        >>> shared = {"trust": [PPM] * 3, "is_established": [True] * 3, "doubted": 1}
         >>> compute_evidence([honest] * 3 + [liar], noise=10, **shared)
         [1000000, 1000000, -1000000]
 
@@ -202,10 +216,8 @@ def compute_evidence(
         believed_gains = sorted(gains)[doubted : len(gains) - doubted]
         mean_gains.append(sum(believed_gains) // len(believed_gains))
 
-    # Harm is no evidence if it is below the noise level. And once a model fits, honest updates cancel each other.
-    usual_effect = compute_usual_effect(effects)
-    cancelling_ppm = FITTED_HARM * progress**PROGRESS_POWER // PPM ** (PROGRESS_POWER - 1)
-    tolerance = (noise * PPM + usual_effect * cancelling_ppm) // max(1, noise + usual_effect)
+    # Harm is no evidence if it is below the noise level.
+    tolerance = noise * PPM // max(1, noise + compute_usual_effect(effects))
 
     # Neither is harm on which validators disagree. With their whole disagreement, attackers stalled alike validators.
     tolerance += _measure_disagreement(gains_by_validator, mean_gains, is_established) // 2

@@ -45,6 +45,16 @@ def test_honest_trainers_with_small_shards_keep_their_weight_after_convergence()
     assert list_named(result) == []
 
 
+@pytest.mark.slow
+def test_honest_trainers_keep_their_weight_while_adam_overfits() -> None:
+    """JOINT-6: their updates stay long after convergence, and the only validator's loss rises again."""
+    result = run("absent@[4,5,6,7,8,9]", task="digits:mlp", validators=1, rounds=150, seed=1501)
+
+    weights = [sum_weights(result, trainer, after=75) for trainer in range(4)]
+    assert min(weights) > 0.9 * max(weights)
+    assert list_named(result) == []
+
+
 def test_one_liar_does_not_outvote_three_validators_that_agree() -> None:
     """JOINT-7: the honest trainers alone reach 83 %."""
     result = run("sign_flip:factor=3@0.3", has_liar=True, partition="label:2", rounds=12)

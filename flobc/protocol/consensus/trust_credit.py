@@ -19,6 +19,7 @@ from flobc.protocol.joint_scoring import (
     Effects,
     compute_effects,
     compute_evidence,
+    compute_noise_level,
     compute_progress,
     compute_usual_effect,
     count_doubted,
@@ -44,12 +45,12 @@ def judge_updates(state: ChainState, updates: Body, first_pass: ScoringPass) -> 
     lengths = [_compute_length(updates, index) for index in updates.scored]
     measurements = first_pass.measurements.values()
     effects = [compute_effects(measurement.scores, lengths, is_established, num_active) for measurement in measurements]
-    state = _raise_noise_level(state, effects)
+    progress = compute_lower_median([compute_progress(measurement) for measurement in measurements])
+    state = _raise_noise_level(state, effects, progress)
 
     evidence = compute_evidence(
         effects,
         noise=state.core.noise_level,
-        progress=compute_lower_median([compute_progress(measurement) for measurement in measurements]),
         trust=[state.core.trust.entries[trainer].trust for trainer in trainers],
         is_established=is_established,
         doubted=count_doubted(len(state.validators)),
@@ -63,13 +64,14 @@ def _compute_length(updates: Body, index: int) -> int:
     return updates.headers[index].norm * decision.discount * decision.clip // FACTOR_ONE**2
 
 
-def _raise_noise_level(state: ChainState, effects: Sequence[Effects]) -> ChainState:
+def _raise_noise_level(state: ChainState, effects: Sequence[Effects], progress: int) -> ChainState:
     """Return the state with the noise level of these effects, if that is the highest so far (JOINT-6)."""
-    noise_level = compute_usual_effect(effects) * NOISE_SHARE_PPM // PPM
-
     # Under ``ssp`` and ``bap``, a round may have only attackers' updates. They must not make all later harm noise, so
-    # the level is at most the effect of a vanished update with the highest score.
-    noise_level = min(noise_level, state.core.noise_norm * SCORE_ONE)
+    # their effect counts at most like the highest score with the longest usual norm so far.
+    usual_norm = state.core.noise_norm * PPM // NOISE_SHARE_PPM
+    usual_effect = min(compute_usual_effect(effects), usual_norm * SCORE_ONE)
+
+    noise_level = compute_noise_level(usual_effect, progress)
     return replace(state, core=replace(state.core, noise_level=max(state.core.noise_level, noise_level)))
 
 
