@@ -15,6 +15,7 @@ from torch import Tensor, nn
 
 from flobc.errors import DataError, UsageError
 from flobc.extras import explaining_missing_extras, require_extras
+from flobc.learning.frameworks.pytorch.model_factory import prevent_repacking
 from flobc.learning.user_code.references import find_references
 
 REVISION = "base_model_revision"
@@ -70,7 +71,7 @@ def load_files(loader: Any, name: str, **options: Any) -> Any:
     options = {"trust_remote_code": False, **options}
     try:
         with quietly():
-            return loader.from_pretrained(name, **options)
+            loaded = loader.from_pretrained(name, **options)
     except Exception as error:  # the class of a proxy's error depends on the version of the hub's client
         if refusal := _find_proxy_error(error):
             raise UsageError(f"Cannot download the pretrained model {name} through the proxy: {refusal}.") from error
@@ -84,6 +85,11 @@ def load_files(loader: Any, name: str, **options: Any) -> Any:
             require_extras("huggingface")
             advice = "install the package that it needs."
         raise UsageError(f"Cannot load the pretrained model {name} ({reason}); {advice}") from error
+
+    model = loaded[0] if options.get("output_loading_info") else loaded
+    if isinstance(model, nn.Module):
+        prevent_repacking(model)
+    return loaded
 
 
 def _find_proxy_error(error: BaseException | None) -> BaseException | None:

@@ -128,20 +128,18 @@ class ModelFactory:
 
         validate_single_rank(module)
         self._has_large_frozen_base = has_large_base(module)
-        self._check_and_prepare_quantized_layers(module)
+        self._refuse_8_bits(module)
+        prevent_repacking(module)
         return module
 
-    def _check_and_prepare_quantized_layers(self, module: nn.Module) -> None:
-        """Keep the quantized layers of bitsandbytes trainable, and raise UsageError if a layer has 8 bits."""
+    def _refuse_8_bits(self, module: nn.Module) -> None:
+        """Raise UsageError if a layer of bitsandbytes has 8 bits."""
         for layer in module.modules():
             if type(layer).__name__ == "Linear8bitLt":  # its state dict has tensors that are no parameters or buffers
                 raise UsageError(
                     f"The model of {self._name} has a base of 8 bits (load_in_8bit), which a task cannot train; use "
                     "load_in_4bit, or 16 bits."
                 )
-            # On some CPUs, bitsandbytes would repack its frozen weights in the first evaluation, for inference only.
-            if hasattr(layer, "support_avx512bf16_for_cpu"):
-                cast(Any, layer).support_avx512bf16_for_cpu = False
 
     def _build(self, seed: int, dry_run: DryRun | None, *, shares: bool) -> nn.Module:
         """Call the builder with seeded generators, and size the lazy layers. The arguments are as in ``build_anew``.
@@ -196,6 +194,17 @@ class ModelFactory:
 def is_of_keras(model: object) -> bool:
     """Return whether this is a Keras 3 model or layer, without importing Keras."""
     return isinstance(model, getattr(sys.modules.get("keras"), "Layer", ()))
+
+
+def prevent_repacking(module: nn.Module) -> None:
+    """Let the 4-bit layers of bitsandbytes compute alike on all CPUs.
+
+    On some CPUs, they would repack their weights in the first evaluation. They could then no longer be trained, and
+    their outputs would differ by about a percent.
+    """
+    for layer in module.modules():
+        if hasattr(layer, "support_avx512bf16_for_cpu"):
+            cast(Any, layer).support_avx512bf16_for_cpu = False
 
 
 def has_large_base(module: nn.Module) -> bool:
