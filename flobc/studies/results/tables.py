@@ -351,7 +351,10 @@ def _build_heterogeneity(summary: PerformanceSummary) -> ResultTable:
                 rows.append(Row(stratum.title, name, (gap,), "gap"))
                 continue
 
-            prediction = show_value_and_ends(fit.prediction)[1:] if fit.prediction else [ABSENT, ABSENT]
+            prediction = [ABSENT, ABSENT]
+            if fit.prediction and fit.prediction.ends:
+                prediction = show_value_and_ends(fit.prediction)[1:]
+
             p_value = "< 0.001" if fit.p_value < 0.001 else f"{fit.p_value:.3f}"
             spread_cells = (*show_numbers(fit.tau), get_scale(metric).name, f"{100 * fit.i_squared:.0f}", p_value)
             rows.append(Row(stratum.title, name, (fit.mean, *prediction, *spread_cells)))

@@ -201,6 +201,20 @@ def test_long_numbers_stay_clear_of_each_other_and_of_the_intervals(size, unit):
     assert min(np.diff([float(each.get("x")) for each in labels])) > digit * max(len(each.text) for each in labels)
 
 
+def test_a_prediction_interval_that_overflows_is_absent():
+    """RESULTS-2."""
+    honest = draw_figures("number", 100)
+    data = json.loads(honest.model_dump_json())
+    data["performance"]["metrics"]["mae"]["model"] |= {"value": LARGEST, "error": LARGEST}
+    hostile = parse_figures(json.dumps(data))
+
+    rows = read_table(gather(hostile, honest, hostile), "heterogeneity")
+
+    (row,) = (row for row in rows if row["Metric"] == "Mean absolute error")
+    assert row["Prediction interval lower"] == row["Prediction interval upper"] == "n/a"
+    assert row["Scale of τ"] == "log"
+
+
 def test_names_stay_text():
     """RESULTS-2."""
     name = '=1;@x<script>"$^{$&医'
