@@ -62,7 +62,7 @@ def build_recording(used):
 
 @pytest.mark.slow
 def test_trainers_and_validators_follow_a_plan_from_the_next_block_on(tmp_path, caplog):
-    """CHAIN-34. Validators train with the round 0."""
+    """CHAIN-34. Validators train with the round 0, and for one epoch of their single batch (JOINT-3)."""
     used = {}
     task = build_recording(used)
     first = run(task=task, directory=tmp_path, rounds=1, **SMALL | {"validators": 4})
@@ -71,7 +71,7 @@ def test_trainers_and_validators_follow_a_plan_from_the_next_block_on(tmp_path, 
     run(task=task, directory=tmp_path, rounds=3, learning_rate=0.03, steps=5)
     assert "Block 2 changes the training to --learning-rate 0.03 --steps 5" in caplog.text
     result = run(task=task, directory=tmp_path, rounds=4)
-    assert used == {1: (0.1, 2), 2: (0.1, 2), 3: (0.03, 5), 4: (0.03, 5), 0: (0.03, 5)}
+    assert used == {1: (0.1, 2), 2: (0.1, 2), 3: (0.03, 5), 4: (0.03, 5), 0: (0.03, 1)}
     assert (result.state.chain, result.state.configured_at) == (first.state.chain, 2)
     assert result.verify().complete
 

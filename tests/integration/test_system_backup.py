@@ -39,7 +39,7 @@ def test_a_lost_system_continues_from_a_copy_of_its_folder(tmp_path: Path, capsy
         backup.rename(system.root)
 
         system.up()
-        system.wait_for_blocks(3)
+        system.wait_for_height(sealed + 3)  # the ledger may still lack blocks that were sealed before the kill
         archive(system, place)
         with system.paused(*system.list_names("trainer")):
             capsys.readouterr()
