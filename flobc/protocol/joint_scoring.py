@@ -172,7 +172,7 @@ def compute_noise_level(usual_effect: int, progress: int) -> int:
         >>> [compute_noise_level(1600, progress) for progress in (0, PPM // 2, PPM)]
         [160, 260, 1760]
     """
-    share_ppm = NOISE_SHARE_PPM + progress**PROGRESS_POWER // PPM ** (PROGRESS_POWER - 1)
+    share_ppm: int = NOISE_SHARE_PPM + progress**PROGRESS_POWER // PPM ** (PROGRESS_POWER - 1)
     return usual_effect * share_ppm // PPM
 
 
