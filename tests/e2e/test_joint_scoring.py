@@ -233,9 +233,12 @@ def test_a_validator_that_crashes_delays_one_round_and_is_heard_again(tmp_path: 
 def test_a_round_does_not_wait_for_the_model_before_its_parent(
     monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
-    """JOINT-3: after a restart, validators may have to ask their peers for it."""
+    """JOINT-3: validators without its sketch may have to ask their peers for it."""
     simulation = Simulation(build_settings())
     simulation.run(2)
+    for validator in range(len(simulation.prepared.validators)):
+        simulation.stores.open_sketches(validator).keep_only(frozenset())
+
     old, get, asked = simulation.get_block(1).header.model, simulation.stores.models.get, []
 
     def fetch(digest: bytes) -> np.ndarray | None:
