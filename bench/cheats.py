@@ -173,7 +173,7 @@ def main() -> None:
     parser.add_argument("--only", nargs="+", choices=STRATEGIES, default=list(STRATEGIES), help="the strategies")
     parser.add_argument("--partitions", nargs="+", default=["iid", "dirichlet:0.5"])
     parser.add_argument("--rounds", type=int, default=16)
-    parser.add_argument("--seeds", type=int, nargs="+", default=[1511, 1512, 1513])
+    parser.add_argument("--seeds", type=int, nargs="+", default=[1521, 1522])
     parser.add_argument("--data-dir", type=Path, help="the folder that contains Fashion-MNIST")
     options = parser.parse_args()
 
