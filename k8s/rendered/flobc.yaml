@@ -1131,10 +1131,10 @@ data: {enrol.sh: "# Usage: enrol.sh ROLE. Puts on a node's volume what its servi
     \ own in \"$volume/keys/$role\"-*; do\n        place \"$own\" \"$data/keys/${own##*/}\"\n    done\nfi\nif [ -e \"$invitation/invitation\"\
     \ ]; then\n    place \"$invitation/invitation\" \"$data/invitation\"\nfi\nif [ \"$role\" = validator ]; then\n    mkdir\
     \ -p \"$data/models\"\n    if [ \"$generation\" -gt 1 ]; then\n        python -m flobc.ops.k8s_jobs copy-first-model \"\
-    $chain/genesis\" \"$data/models\" \"$(folder $((generation - 1)))/models\"\n    else\n        python -m flobc.ops.k8s_jobs\
-    \ build-first-model \"$chain/genesis\" \"$data/models\" \"$SEED\"\n    fi\n    if [ -e \"$chain/common-examples.npz\"\
-    \ ]; then\n        place \"$chain/common-examples.npz\" \"$data/common-examples.npz\"\n    fi\nfi\nplace \"$chain/genesis\"\
-    \ \"$data/genesis\"\n"}
+    $chain/genesis\" \"$data/models\" \"$(folder $((generation - 1)))\"\n    else\n        python -m flobc.ops.k8s_jobs build-first-model\
+    \ \"$chain/genesis\" \"$data/models\" \"$SEED\"\n    fi\n    if [ -e \"$chain/common-examples.npz\" ]; then\n        place\
+    \ \"$chain/common-examples.npz\" \"$data/common-examples.npz\"\n    fi\nfi\nplace \"$chain/genesis\" \"$data/genesis\"\
+    \n"}
 ---
 apiVersion: v1
 kind: Service

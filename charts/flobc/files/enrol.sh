@@ -54,7 +54,7 @@ fi
 if [ "$role" = validator ]; then
     mkdir -p "$data/models"
     if [ "$generation" -gt 1 ]; then
-        python -m flobc.ops.k8s_jobs copy-first-model "$chain/genesis" "$data/models" "$(folder $((generation - 1)))/models"
+        python -m flobc.ops.k8s_jobs copy-first-model "$chain/genesis" "$data/models" "$(folder $((generation - 1)))"
     else
         python -m flobc.ops.k8s_jobs build-first-model "$chain/genesis" "$data/models" "$SEED"
     fi

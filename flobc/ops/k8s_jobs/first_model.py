@@ -7,6 +7,7 @@ from pathlib import Path
 
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.chain.genesis_file import load_genesis_file
+from flobc.chain.validator_journal import ValidatorModels
 from flobc.config.directories import get_data_directory
 from flobc.errors import UsageError
 from flobc.learning.task_api.capabilities import DataDependentTask, has_capability
@@ -44,14 +45,22 @@ def build_first_model(arguments: Sequence[str]) -> None:
 
 
 def copy_first_model(arguments: Sequence[str]) -> None:
-    """Take a chain's first model from the chain that it continues. The arguments are GENESIS, FOLDER and OLD_FOLDER."""
+    """Take a chain's first model from the chain that it continues.
+
+    The arguments are GENESIS, FOLDER, and the validator's directory of the old chain.
+    """
     genesis = load_genesis_file(Path(arguments[0]))
     models = FileModels(Path(arguments[1]))
     if models.has(genesis.initial_model):
         return
 
-    old_folder = Path(arguments[2])
-    model = FileModels(old_folder).get(genesis.initial_model) if old_folder.is_dir() else None
+    # A large model is on disk only as a checkpoint and the steps since then.
+    old_directory = Path(arguments[2])
+    model = None
+    if (old_directory / "genesis").is_file():
+        old_genesis = load_genesis_file(old_directory / "genesis")
+        model = ValidatorModels(old_directory, old_genesis).get(genesis.initial_model)
+
     if model is not None and _is_first_model(genesis, model):
         models.put(genesis.initial_model, model)
     else:

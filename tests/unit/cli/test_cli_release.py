@@ -116,6 +116,7 @@ def test_a_release_moves_to_the_chain_that_continues_its_own(
     Path("helm").write_text('#!/bin/sh\necho "$@" >upgrade\n')
     Path("helm").chmod(0o755)
     monkeypatch.setenv("PATH", str(Path.cwd()))
+    monkeypatch.setattr("flobc.cli.commands.ops.continuation.sleep", lambda _: None)
 
     # Without a chart, it only stores the chain. That does not stand in the way of the whole command.
     assert not ask(capsys, "ops", "continue-chain", *OF_RELEASE)["started"]
@@ -136,6 +137,17 @@ def test_a_release_moves_to_the_chain_that_continues_its_own(
     api.deployments["ledger"]["spec"]["template"]["spec"]["volumes"][0]["configMap"]["name"] = "lab-chain-2"
     ask(capsys, "ops", "continue-chain", *OF_RELEASE)
     assert "lab-chain-3" in api.config_maps
+
+
+def test_invalid_continuation_of_a_release_that_still_trains(
+    api: KubeApi, stores: ServedChain, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    api.add_chain([5, 5])
+    monkeypatch.setattr("flobc.cli.commands.ops.continuation.sleep", lambda _: stores.grow())
+
+    assert main(["ops", "continue-chain", *OF_RELEASE]) == EXIT_USAGE
+    assert "it grew from block 3 to 4" in capsys.readouterr().err
+    assert "lab-chain-2" not in api.config_maps
 
 
 def test_the_model_of_a_release_is_exported(stores: ServedChain) -> None:

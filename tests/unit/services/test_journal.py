@@ -7,6 +7,7 @@ import os
 import shutil
 from collections.abc import Callable
 from contextlib import closing, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -20,8 +21,10 @@ from flobc.chain.validator_journal import ValidatorModels
 from flobc.errors import DataError, NotFoundError, TransientError
 from flobc.learning.task_api.model_digest import compute_encoded_digest
 from flobc.node import retention
+from flobc.ops.k8s_jobs.first_model import copy_first_model
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import build_closed_round, build_initial_state
+from flobc.protocol.encoding import encode
 from flobc.runtime.settings import ValidatorSettings
 from flobc_validator import scoring_pool, scoring_worker
 from flobc_validator.journaled_payloads import JournaledPayloads
@@ -180,6 +183,22 @@ def test_the_models_of_the_journal_follow_from_its_steps_and_the_best_one_outlas
     shutil.copy(tmp_path / "steps" / f"{validator.headers[5].model_step.hex()}.step", step)
     with pytest.raises(DataError, match="do not lead to model"):
         models.get(validator.headers[5].model)
+
+
+def test_a_chain_that_continues_this_one_finds_its_last_model(chain: RunResult, tmp_path: Path) -> None:
+    """CHAIN-56: the model is in no checkpoint."""
+    old_directory = tmp_path / "old"
+    validator = Validator(chain, old_directory)
+    validator.advance_to(2)
+    validator.scorer.close()
+    assert validator.list_checkpoints() == [0]
+
+    model = validator.headers[2].model
+    (old_directory / "genesis").write_bytes(encode(validator.genesis))
+    (tmp_path / "genesis").write_bytes(encode(replace(validator.genesis, initial_model=model)))
+    copy_first_model([str(tmp_path / "genesis"), str(tmp_path / "models"), str(old_directory)])
+
+    assert FileModels(tmp_path / "models").has(model)
 
 
 def test_a_peer_gets_all_vectors_of_the_newest_block(chain: RunResult, tmp_path: Path) -> None:

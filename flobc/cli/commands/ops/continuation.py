@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 from pathlib import Path
+from time import sleep
 
 from flobc.chain.local_system_directory import is_system_directory, load_plan
 from flobc.chain.named_code import require_startable
@@ -19,6 +20,8 @@ from flobc.ops.local.system import start_system, stop_system
 from flobc.protocol.genesis import get_chain_id
 from flobc.text.formatting import show_count
 
+_WATCH_S = 10.0
+"""How long a release's chain must stand still. A slower chain makes few blocks before its pods have restarted."""
 _UPGRADE_S = 600.0
 """The upgrade waits only for the chart's Jobs, which may have to pull an image."""
 
@@ -49,6 +52,8 @@ def continue_chain(
             "A new chain counts each trainer's epsilon from 0, so its model would have spent more than it states; "
             "note the spent epsilon that flobc verify prints, and accept this with --new-privacy-budget."
         )
+    if location.release.name is not None:
+        _require_standstill(location, continuation.height)
     if continuation.num_left:
         console.warn(f"{show_count(continuation.num_left, 'trainer')} had left, but the new chain waits for all")
 
@@ -79,6 +84,17 @@ def _validate_options(location: ChainLocation, out: Path | None, chart: str | No
         raise UsageError("The new chain needs a directory; give --out DIR.")
     if out is not None and out.exists() and (not out.is_dir() or any(out.iterdir())):
         raise UsageError(f"{out} exists and is not an empty directory; choose another --out.")
+
+
+def _require_standstill(location: ChainLocation, height: int) -> None:
+    """Refuse a chain that grows beyond ``height``, because its validators would delete the model of that block."""
+    sleep(_WATCH_S)
+    with closing(location.open()) as reader:
+        if reader.height > height:
+            raise UsageError(
+                f"The chain has not ended: it grew from block {height} to {reader.height} just now. "
+                "To continue it as a new chain anyway, first end it with the Helm value rounds."
+            )
 
 
 def _continue_system(system: Path, out: Path, continuation: Continuation, console: Console) -> str:
