@@ -45,7 +45,7 @@ NOISE_SHARE_PPM = 100_000
 After convergence with SGD, honest updates do lasting harm of up to a tenth of the first rounds' effects (ADR 103).
 """
 PROGRESS_POWER = 4
-"""An effect's share of noise grows with this power of the progress. With 1, attackers stalled a model halfway."""
+"""The share of an effect that cancels is this power of the progress. With 1, attackers stalled a model halfway."""
 RECENT_ROUNDS = 4
 """The limit for the loss follows the mean over this many rounds. It allows a step back of one and a half rounds."""
 MAX_PASSES = 4
@@ -172,14 +172,20 @@ def compute_noise_level(usual_effect: int, progress: int) -> int:
         >>> [compute_noise_level(1600, progress) for progress in (0, PPM // 2, PPM)]
         [160, 260, 1760]
     """
-    share_ppm: int = NOISE_SHARE_PPM + progress**PROGRESS_POWER // PPM ** (PROGRESS_POWER - 1)
-    return usual_effect * share_ppm // PPM
+    return usual_effect * (NOISE_SHARE_PPM + _compute_cancelling_share(progress)) // PPM
+
+
+def _compute_cancelling_share(progress: int) -> int:
+    """Return the share of their effects by which honest updates cancel each other. Both numbers are in 1e-6."""
+    share_ppm: int = progress**PROGRESS_POWER // PPM ** (PROGRESS_POWER - 1)
+    return share_ppm
 
 
 def compute_evidence(
     effects: Sequence[Effects],
     *,
     noise: int,
+    progress: int,
     trust: Sequence[int],
     is_established: Sequence[bool],
     doubted: int,
@@ -192,6 +198,7 @@ def compute_evidence(
     Args:
         effects: The effects for each validator.
         noise: The chain's noise level, in the unit of the effects.
+        progress: The validators' lower median of the model's progress, in 1e-6 (``compute_progress``).
         trust: The trust of each update's trainer before the round, in 1e-6.
         is_established: For each update, whether its trainer is established. One must be.
         doubted: The number of validators that may lie (``count_doubted``).
@@ -201,7 +208,7 @@ def compute_evidence(
 
         >>> honest = Effects(values=(90, 90, -110), usual_size=90, shared_harm=0)
         >>> liar = Effects(values=(0, 0, 1000), usual_size=0, shared_harm=0)
-        >>> shared = {"trust": [PPM] * 3, "is_established": [True] * 3, "doubted": 1}
+        >>> shared = {"progress": 0, "trust": [PPM] * 3, "is_established": [True] * 3, "doubted": 1}
         >>> compute_evidence([honest] * 3 + [liar], noise=10, **shared)
         [1000000, 1000000, -1000000]
 
@@ -216,8 +223,10 @@ def compute_evidence(
         believed_gains = sorted(gains)[doubted : len(gains) - doubted]
         mean_gains.append(sum(believed_gains) // len(believed_gains))
 
-    # Harm is no evidence if it is below the noise level.
-    tolerance = noise * PPM // max(1, noise + compute_usual_effect(effects))
+    # Harm is no evidence if it is below the noise level. Nor is what cancels in this round: a site with its own classes
+    # pulls against all others, and without this it lost its weight once the model fitted theirs.
+    usual_effect = compute_usual_effect(effects)
+    tolerance = (noise * PPM + usual_effect * _compute_cancelling_share(progress)) // max(1, noise + usual_effect)
 
     # Neither is harm on which validators disagree. With their whole disagreement, attackers stalled alike validators.
     tolerance += _measure_disagreement(gains_by_validator, mean_gains, is_established) // 2

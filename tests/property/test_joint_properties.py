@@ -53,7 +53,9 @@ def list_effects(scores, lengths):
 def judge(scores, faulty, lengths, noise=0, trust=(INITIAL_TRUST // 2,) * UPDATES):
     effects = list_effects(scores, lengths)
     is_established = [True] * UPDATES
-    return compute_evidence(effects, noise=noise, trust=trust, is_established=is_established, doubted=faulty)
+    return compute_evidence(
+        effects, noise=noise, progress=0, trust=trust, is_established=is_established, doubted=faulty
+    )
 
 
 @given(st.floats(width=32))

@@ -51,6 +51,7 @@ def judge_updates(state: ChainState, updates: Body, first_pass: ScoringPass) -> 
     evidence = compute_evidence(
         effects,
         noise=state.core.noise_level,
+        progress=progress,
         trust=[state.core.trust.entries[trainer].trust for trainer in trainers],
         is_established=is_established,
         doubted=count_doubted(len(state.validators)),

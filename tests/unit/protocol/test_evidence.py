@@ -36,12 +36,13 @@ def test_only_established_trainers_say_what_is_usual():
     assert effects == Effects((2, 3, -9, -9, -9), usual_size=3, shared_harm=0)
 
 
-def judge(effects, *, noise=0, trust=1.0, is_established=None, doubted=0):
+def judge(effects, *, noise=0, progress=0.0, trust=1.0, is_established=None, doubted=0):
     """Return the evidence in units of 1. All trainers have the same trust, and are established by default."""
     num_updates = len(effects[0].values)
     evidence = compute_evidence(
         effects,
         noise=noise,
+        progress=round(progress * PPM),
         trust=[round(trust * PPM)] * num_updates,
         is_established=is_established or [True] * num_updates,
         doubted=doubted,
@@ -64,6 +65,12 @@ def judge(effects, *, noise=0, trust=1.0, is_established=None, doubted=0):
 def test_the_tolerance_shrinks_with_the_trust(effect, trust, evidence):
     """JOINT-7."""
     assert judge([Effects((effect,), usual_size=80, shared_harm=20)], noise=20, trust=trust) == [evidence]
+
+
+@pytest.mark.parametrize(("progress", "tolerance"), [(0.0, 0.2), (0.5, 0.25), (1.0, 1.0)])
+def test_the_tolerance_grows_with_the_progress(progress, tolerance):
+    """JOINT-7: it is (20 + 80 p^4) / (20 + 80)."""
+    assert judge([Effects((0,), usual_size=80, shared_harm=0)], noise=20, progress=progress) == [tolerance]
 
 
 @pytest.mark.parametrize(("noise", "evidence"), [(0, [-0.25, -3]), (20, [0, -2.8]), (920, [0.9, -2.08])])

@@ -433,16 +433,17 @@ def test_only_the_first_pass_gives_evidence():
 
 
 @pytest.mark.parametrize(
-    ("parent", "noise_level"), [(1.0, 10_000_000), (0.5, 16_250_000), (0.25, 41_640_600), (9.0, 10_000_000)]
+    ("parent", "noise_level", "tolerance"),
+    [(1.0, 10_000_000, 90_909), (0.5, 16_250_000, 193_548), (0.25, 41_640_600, 517_374), (9.0, 10_000_000, 90_909)],
 )
-def test_the_progress_raises_the_noise_level(parent, noise_level):
+def test_the_progress_raises_the_noise_level_and_the_tolerance(parent, noise_level, tolerance):
     """JOINT-6, JOINT-7: it is (0.1 + p^4) * 10^8. Neither one validator's claims nor filled losses change anything."""
     chain = start()
     chain.assess(dict.fromkeys(range(5), 1.0), by=[3], parent=0.0, model=0.0)
     chain.assess({0: 0.0}, parent=parent, model=parent, filled_losses=(0.25, 0.25))
     chain.commit()
     assert chain.state.core.noise_level == noise_level
-    assert chain.trust(0) == INITIAL_TRUST + INITIAL_TRUST * noise_level // (noise_level + 10**8)
+    assert chain.trust(0) == INITIAL_TRUST + tolerance
 
 
 def test_overfitting_does_not_lower_the_noise_level():
@@ -600,7 +601,7 @@ def test_one_validator_protects_no_update():
     chain.assess({0: 1.0}, by=[3], parent=0.0, model=0.0)
     chain.assess({0: HARMFUL}, parent=0.25, model=0.25)
     assert list_reasons(finish(chain))[0] == "LOW_TRUST"
-    assert chain.trust(0) == INITIAL_TRUST - 3 * PPM + 293_987  # the tolerance at a progress of 3/4
+    assert chain.trust(0) == INITIAL_TRUST - 3 * PPM + 517_374  # the tolerance at a progress of 3/4
 
 
 APPROVALS = [(2, 0, False), (2, 1, True), (3, 1, False), (3, 2, True), (4, 2, True), (6, 2, False), (6, 3, True)]
