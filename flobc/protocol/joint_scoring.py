@@ -223,10 +223,11 @@ def compute_evidence(
         believed_gains = sorted(gains)[doubted : len(gains) - doubted]
         mean_gains.append(sum(believed_gains) // len(believed_gains))
 
-    # Harm is no evidence if it is below the noise level. Nor is what cancels in this round: a site with its own classes
-    # pulls against all others, and without this it lost its weight once the model fitted theirs.
+    # Harm is no evidence if it is below the noise level. Nor is half of what cancels in this round, because a site with
+    # its own classes pulls against all others. With all of it, late attackers kept their weight.
     usual_effect = compute_usual_effect(effects)
-    tolerance = (noise * PPM + usual_effect * _compute_cancelling_share(progress)) // max(1, noise + usual_effect)
+    cancelling_ppm = _compute_cancelling_share(progress)
+    tolerance = (noise * PPM + usual_effect * cancelling_ppm // 2) // max(1, noise + usual_effect)
 
     # Neither is harm on which validators disagree. With their whole disagreement, attackers stalled alike validators.
     tolerance += _measure_disagreement(gains_by_validator, mean_gains, is_established) // 2

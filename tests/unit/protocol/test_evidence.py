@@ -67,9 +67,9 @@ def test_the_tolerance_shrinks_with_the_trust(effect, trust, evidence):
     assert judge([Effects((effect,), usual_size=80, shared_harm=20)], noise=20, trust=trust) == [evidence]
 
 
-@pytest.mark.parametrize(("progress", "tolerance"), [(0.0, 0.2), (0.5, 0.25), (1.0, 1.0)])
+@pytest.mark.parametrize(("progress", "tolerance"), [(0.0, 0.2), (0.5, 0.225), (1.0, 0.6)])
 def test_the_tolerance_grows_with_the_progress(progress, tolerance):
-    """JOINT-7: it is (20 + 80 p^4) / (20 + 80)."""
+    """JOINT-7: it is (20 + 80 p^4 / 2) / (20 + 80)."""
     assert judge([Effects((0,), usual_size=80, shared_harm=0)], noise=20, progress=progress) == [tolerance]
 
 
