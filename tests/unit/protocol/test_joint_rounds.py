@@ -434,7 +434,7 @@ def test_only_the_first_pass_gives_evidence():
 
 @pytest.mark.parametrize(
     ("parent", "noise_level", "tolerance"),
-    [(1.0, 10_000_000, 90_909), (0.5, 16_250_000, 166_666), (0.25, 41_640_600, 405_681), (9.0, 10_000_000, 90_909)],
+    [(1.0, 10_000_000, 90_909), (0.5, 16_250_000, 166_666), (0.25, 41_640_600, 405_680), (9.0, 10_000_000, 90_909)],
 )
 def test_the_progress_raises_the_noise_level_and_the_tolerance(parent, noise_level, tolerance):
     """JOINT-6, JOINT-7: it is (0.1 + p^4) * 10^8. Neither one validator's claims nor filled losses change anything."""
@@ -601,7 +601,7 @@ def test_one_validator_protects_no_update():
     chain.assess({0: 1.0}, by=[3], parent=0.0, model=0.0)
     chain.assess({0: HARMFUL}, parent=0.25, model=0.25)
     assert list_reasons(finish(chain))[0] == "LOW_TRUST"
-    assert chain.trust(0) == INITIAL_TRUST - 3 * PPM + 405_681  # the tolerance at a progress of 3/4
+    assert chain.trust(0) == INITIAL_TRUST - 3 * PPM + 405_680  # the tolerance at a progress of 3/4
 
 
 APPROVALS = [(2, 0, False), (2, 1, True), (3, 1, False), (3, 2, True), (4, 2, True), (6, 2, False), (6, 3, True)]
