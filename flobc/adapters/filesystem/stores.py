@@ -8,7 +8,7 @@ import weakref
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, ClassVar
+from typing import IO, TYPE_CHECKING, ClassVar, TypeVar
 
 from flobc.adapters.filesystem.atomic_files import RecycledFiles, measure_open, read_regular, write_atomically
 from flobc.errors import DataError, RemoteProtocolError
@@ -26,6 +26,8 @@ _SMALL_BYTES = 1 << 19
 """A payload below this size is read at once and then cut into chunks. For larger ones, this copy takes too long."""
 _LARGE_BYTES = 1 << 24
 """The chunks of a payload of at least this size are read only when they are needed."""
+V = TypeVar("V")
+
 MAX_BLOCK_BYTES = 1 << 28
 """Longest file of a block. Its body holds update headers and votes, which should take about 64 KiB per round."""
 
@@ -318,19 +320,15 @@ class FileModels(_DigestFiles):
         """
         import numpy as np  # noqa: PLC0415 - as in decode_model
 
-        path = self._path(digest)
-        file = self._files.open(path)
-        if file is None:
-            return None
-
-        with file:
-            size_bytes = measure_open(file, path, self._limit_bytes)
-            _require_whole_numbers(size_bytes, path)
-            # Directly into the array, because a copy of a large model would double the memory.
-            return np.fromfile(file, "<f4", size_bytes // 4).astype(np.float32, copy=False)
+        # Directly into the array, because a copy of a large model would double the memory.
+        return self._read(digest, lambda file, size: np.fromfile(file, "<f4", size).astype(np.float32, copy=False))
 
     def open(self, digest: bytes) -> StoredVector | None:
         """Return a model that is read only piece by piece, or None. It fails like ``get``."""
+        return self._read(digest, StoredVector)
+
+    def _read(self, digest: bytes, read: Callable[[IO[bytes], int], V]) -> V | None:
+        """Return what ``read`` makes of a model's open file and its number of coordinates, or None without a file."""
         path = self._path(digest)
         file = self._files.open(path)
         if file is None:
@@ -339,7 +337,7 @@ class FileModels(_DigestFiles):
         with file:
             size_bytes = measure_open(file, path, self._limit_bytes)
             _require_whole_numbers(size_bytes, path)
-            return StoredVector(file, size_bytes // 4)
+            return read(file, size_bytes // 4)
 
     def put_pieces(self, digest: bytes, model: LazyVector) -> None:
         """Store a model of which only one piece at a time is in memory."""
