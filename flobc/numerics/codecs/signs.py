@@ -34,6 +34,8 @@ from flobc.numerics.flat_vectors import Sum
 from flobc.numerics.numba_support import Float32s, Int32s, Int64s, array_at, kernel, view_part
 
 _Bytes: TypeAlias = npt.NDArray[np.uint8]
+_Words: TypeAlias = npt.NDArray[np.uint32]
+"""A whole block: one word with both levels, the bitmap of the high coordinates, and that of the negative ones."""
 _widen: Any = np.int64
 """In a kernel, ``int`` keeps a narrow or unsigned type."""
 
@@ -41,6 +43,10 @@ BLOCK = 256
 DECAY = np.float32(0.75)
 _LEVEL_BYTES = 4
 _WORD = 32
+_BITMAP_WORDS = BLOCK // _WORD
+_HIGH_BITMAP = 1
+_NEGATIVE_BITMAP = _HIGH_BITMAP + _BITMAP_WORDS
+_BLOCK_WORDS = _NEGATIVE_BITMAP + _BITMAP_WORDS
 _SPLITS = 3
 """Iterations of Lloyd's algorithm. For normal numbers, the error is then within 3 % of the least possible one."""
 
@@ -64,7 +70,7 @@ class SignCodec:
         """Encode each range as one chunk."""
         chunks = [bytearray(self.count_bytes(stop - start)) for start, stop in ranges]
         places = locate_chunks(chunks, ranges, encoder_input, self.count_bytes)
-        faulty_index = _encode_chunks(encoder_input, places, np.empty(BLOCK, np.float32), np.empty(BLOCK, np.int32))
+        faulty_index = _encode_chunks(encoder_input, places)
         if faulty_index >= 0:
             raise encoder_input.cut(*ranges[faulty_index]).explain_fault()
 
@@ -76,7 +82,7 @@ class SignCodec:
         """Decode the chunks of these ranges."""
         chunks = [bytes(data) for data in chunks]
         places = locate_chunks(chunks, ranges, (decoded.out, decoded.model), self.count_bytes)
-        invalid_block = _decode_chunks(places, decoded, squares, np.empty(BLOCK, np.float32))
+        invalid_block = _decode_chunks(places, decoded, squares)
         if invalid_block >= 0:
             raise PayloadFault(
                 "bad_encoding",
@@ -86,44 +92,59 @@ class SignCodec:
 
 
 @kernel
-def open_block(address: int, offset: int, length: int) -> _Bytes:
-    """Return the bytes of the block that has ``length`` coordinates, from the chunk's coordinate ``offset`` on."""
-    first = offset // BLOCK * (_LEVEL_BYTES + 2 * BLOCK // 8)
-    return array_at(address + first, _LEVEL_BYTES + 2 * -(-length // 8), np.uint8)
+def _open_block(address: int, offset: int) -> _Words:
+    """Return the whole block that starts at a chunk's coordinate ``offset``."""
+    return array_at(address + offset // BLOCK * 4 * _BLOCK_WORDS, _BLOCK_WORDS, np.uint32)
 
 
 @kernel
-def _split_block(data: _Bytes) -> tuple[int, int, _Bytes, _Bytes]:
-    """Return the bits of a block's low and high level, and its bitmaps of the high and of the negative coordinates."""
-    middle = (_LEVEL_BYTES + len(data)) // 2
-    low_level = _widen(data[0]) | _widen(data[1]) << 8
-    high_level = _widen(data[2]) | _widen(data[3]) << 8
-    return low_level, high_level, data[_LEVEL_BYTES:middle], data[middle:]
+def _copy_block(source: _Words, source_length: int, target: _Words, target_length: int) -> None:
+    """Copy a block to one with room for another number of coordinates, and touch no byte beyond either's end.
+
+    Only a chunk's last block can be short. It is padded, so that all loops over bitmaps have a fixed length. The
+    compiler turns those into vector instructions.
+    """
+    source_size = -(-source_length // 8)
+    target_size = -(-target_length // 8)
+    source_bytes: _Bytes = source.view(np.uint8)
+    target_bytes: _Bytes = target.view(np.uint8)
+
+    target[0] = source[0]
+    for bitmap in range(2):
+        for byte in range(target_size):
+            value = source_bytes[_LEVEL_BYTES + bitmap * source_size + byte] if byte < source_size else 0
+            target_bytes[_LEVEL_BYTES + bitmap * target_size + byte] = value
 
 
 @kernel
-def _encode_chunks(encoder_input: EncoderInput, places: Int64s, memory: Float32s, sizes: Int32s) -> int:
+def _encode_chunks(encoder_input: EncoderInput, places: Int64s) -> int:
     """Encode all chunks block by block.
 
     Args:
         encoder_input: The numbers to encode. What the encoding leaves out becomes their new residual.
-        places: For each chunk, its address, first coordinate and number of coordinates. The chunks must contain zeros.
-        memory: Working memory for the numbers of one block.
-        sizes: Working memory for their magnitudes.
+        places: For each chunk, its address, first coordinate and number of coordinates.
 
     Returns:
         The index of the first chunk with a value that is not allowed in an update, or -1 if there is none.
     """
+    values = np.empty(BLOCK, np.float32)
+    sizes = np.empty(BLOCK, np.int32)
+    words = np.empty(_BLOCK_WORDS, np.uint32)
+
     for index in range(len(places)):
         address, first, count = places[index]
         for offset in range(0, count, BLOCK):
             length = min(BLOCK, count - offset)
-            values = view_part(memory, 0, length)
-            block_sizes = view_part(sizes, 0, length)
-            peak = load_block(encoder_input, first + offset, DECAY, values, block_sizes)
+            peak = load_block(encoder_input, first + offset, DECAY, view_part(values, 0, length), sizes)
             if peak >= LARGEST_PATTERN:
                 return index
-            write_block(values, block_sizes, peak, open_block(address, offset, length))
+
+            if length == BLOCK:
+                _write_block(values, sizes, length, peak, _open_block(address, offset))
+            else:
+                values[length:] = 0
+                _write_block(values, sizes, length, peak, words)
+                _copy_block(words, BLOCK, _open_block(address, offset), length)
 
             residual = view_part(encoder_input.rest, first + offset, length)
             for i in range(len(residual)):
@@ -132,49 +153,49 @@ def _encode_chunks(encoder_input: EncoderInput, places: Int64s, memory: Float32s
 
 
 @kernel
-def write_block(values: Float32s, sizes: Int32s, peak: np.int32, data: _Bytes) -> None:
+def _write_block(values: Float32s, sizes: Int32s, length: int, peak: np.int32, words: _Words) -> None:
     """Encode one block.
 
     Args:
-        values: The block's numbers from ``load_block``. The encoded ones are subtracted, which leaves the residual.
-        sizes: Working memory of the same length.
+        values: The block's numbers from ``load_block``, padded with zeros to a whole block. The encoded ones are
+            subtracted, which leaves the residual.
+        sizes: Working memory for a whole block.
+        length: The number of coordinates without the padding.
         peak: The float32 bits of the largest magnitude.
-        data: Receives the block. It must contain zeros.
+        words: Receives the block.
     """
     if peak < MIN_PATTERN:
+        words[:] = 0
         return
 
-    border, low_level, high_level = _find_levels(values, sizes, find_unit(peak))
-    data[0] = low_level & 255
-    data[1] = low_level >> 8
-    data[2] = high_level & 255
-    data[3] = high_level >> 8
+    border, low_level, high_level = _find_levels(values, sizes, length, find_unit(peak))
+    words[0] = low_level | high_level << 16
+    for i in range(length, BLOCK):  # the padding is below every border
+        sizes[i] = -1
 
     # A coordinate that is sent as 0 has no sign.
     signed_from = np.int32(0 if low_level else border)
-    _, _, high_bitmap, negative_bitmap = _split_block(data)
-    for start in range(0, len(values), _WORD):
-        part = view_part(values, start, min(_WORD, len(values) - start))
-        part_sizes = view_part(sizes, start, len(part))
-        high_word = np.uint32(0)
-        negative_word = np.uint32(0)
-        for i in range(len(part)):  # a word at a time, so that the compiler uses vector instructions
-            is_negative = (part[i] < 0) & (part_sizes[i] >= signed_from)
-            high_word = np.uint32(high_word | np.uint32(np.uint32(part_sizes[i] >= border) << np.uint32(i)))
-            negative_word = np.uint32(negative_word | np.uint32(np.uint32(is_negative) << np.uint32(i)))
-        for byte in range(-(-len(part) // 8)):
-            high_bitmap[start // 8 + byte] = high_word >> (8 * byte) & 255
-            negative_bitmap[start // 8 + byte] = negative_word >> (8 * byte) & 255
+    for word in range(_BITMAP_WORDS):
+        high_bits = np.uint32(0)
+        negative_bits = np.uint32(0)
+        for i in range(_WORD):
+            bit = np.uint32(np.uint32(1) << np.uint32(i))
+            size = sizes[word * _WORD + i]
+            is_negative = (values[word * _WORD + i] < 0) & (size >= signed_from)
+            high_bits = np.uint32(high_bits | (bit if size >= border else np.uint32(0)))
+            negative_bits = np.uint32(negative_bits | (bit if is_negative else np.uint32(0)))
+        words[_HIGH_BITMAP + word] = high_bits
+        words[_NEGATIVE_BITMAP + word] = negative_bits
 
     low = get_level(low_level)
     high = get_level(high_level)
-    for i in range(len(values)):
+    for i in range(BLOCK):
         magnitude = high if sizes[i] >= border else low
         values[i] = values[i] + magnitude if values[i] < 0 else values[i] - magnitude
 
 
 @kernel
-def _find_levels(values: Float32s, sizes: Int32s, unit: float) -> tuple[np.int32, int, int]:
+def _find_levels(values: Float32s, sizes: Int32s, length: int, unit: float) -> tuple[np.int32, int, int]:
     """Choose the two levels of a block, and write its magnitudes to ``sizes``, as whole numbers of the ``unit``.
 
     Returns:
@@ -182,7 +203,7 @@ def _find_levels(values: Float32s, sizes: Int32s, unit: float) -> tuple[np.int32
         If the levels would be equal, all coordinates get the high one, and the low one is 0.
     """
     scale = np.float32(1 / unit)
-    for i in range(len(values)):
+    for i in range(BLOCK):
         sizes[i] = np.int32(abs(values[i]) * scale)
     total, num_changed = _sum_from(sizes, np.int32(1))
     energy = compute_energy(values, unit)
@@ -198,10 +219,10 @@ def _find_levels(values: Float32s, sizes: Int32s, unit: float) -> tuple[np.int32
         border = np.int32(np.ceil(middle))
         high_sum, num_high = _sum_from(sizes, border)
         high = high_sum / num_high
-        low = (total - high_sum) / max(len(sizes) - num_high, 1) if num_changed == len(sizes) else 0.0
+        low = (total - high_sum) / max(length - num_high, 1) if num_changed == length else 0.0
         middle = (low + high) / 2
 
-    counts = (len(sizes) - num_high, num_high)
+    counts = (length - num_high, num_high)
     low_level, high_level = scale_levels((low * unit, high * unit), counts, energy)
     return (border, low_level, high_level) if low_level < high_level else (np.int32(0), 0, high_level)
 
@@ -211,7 +232,7 @@ def _sum_from(sizes: Int32s, least: np.int32) -> tuple[int, int]:
     """Return the sum and the number of the ``sizes`` that are at least ``least``."""
     total = np.int32(0)
     count = np.int32(0)
-    for i in range(len(sizes)):
+    for i in range(BLOCK):
         is_counted = sizes[i] >= least
         total = np.int32(total + (sizes[i] if is_counted else np.int32(0)))
         count = np.int32(count + np.int32(is_counted))
@@ -219,26 +240,34 @@ def _sum_from(sizes: Int32s, least: np.int32) -> tuple[int, int]:
 
 
 @kernel
-def _decode_chunks(places: Int64s, decoded: Sum, squares: Squares, memory: Float32s) -> int:
+def _decode_chunks(places: Int64s, decoded: Sum, squares: Squares) -> int:
     """Decode all chunks block by block, and add their numbers to ``decoded`` and their squares to ``squares``.
 
-    ``places`` has each chunk's address, first coordinate and number of coordinates. ``memory`` holds one block.
+    ``places`` has each chunk's address, first coordinate and number of coordinates.
 
     Returns:
         The index within its chunk of the first invalid block, or -1 if all are valid.
     """
+    values = np.empty(BLOCK, np.float32)
+    words = np.empty(_BLOCK_WORDS, np.uint32)
+
     for index in range(len(places)):
         address, first, count = places[index]
+        chunk_squares = squares[index]
         for offset in range(0, count, BLOCK):
             length = min(BLOCK, count - offset)
-            data = open_block(address, offset, length)
-            if not check_block(data, length, squares[index]):
+            block = _open_block(address, offset)
+            if length == BLOCK:
+                for word in range(_BLOCK_WORDS):
+                    words[word] = block[word]
+            else:
+                _copy_block(block, length, words, BLOCK)
+            if not _check_block(words, length, chunk_squares):
                 return int(offset // BLOCK)
 
             out = view_part(decoded.out, first + offset, length)
             if len(out):
-                values = view_part(memory, 0, length)
-                read_block(data, values)
+                _read_block(words, values)
                 model = view_part(decoded.model, first + offset, length)
                 for i in range(length):
                     out[i] = model[i] + values[i] * decoded.scale if len(model) else values[i]
@@ -246,47 +275,53 @@ def _decode_chunks(places: Int64s, decoded: Sum, squares: Squares, memory: Float
 
 
 @kernel
-def check_block(data: _Bytes, length: int, squares: Squares) -> bool:
+def _check_block(words: _Words, length: int, squares: Squares) -> bool:
     """Return whether a block of ``length`` coordinates is in its one valid form, and add its squares to ``squares``."""
-    low_level, high_level, high_bitmap, negative_bitmap = _split_block(data)
-    if (high_bitmap[-1] | negative_bitmap[-1]) >> ((length - 1) % 8 + 1):  # the padding of the last bytes
-        return False
+    if length % _WORD:
+        last_word = length // _WORD
+        if (words[_HIGH_BITMAP + last_word] | words[_NEGATIVE_BITMAP + last_word]) >> length % _WORD:
+            return False  # a bit of the padding
 
-    num_high = np.int32(0)
-    negative_lows = np.uint8(0)
-    for byte in range(len(high_bitmap)):
-        num_high = np.int32(num_high + _count_ones(high_bitmap[byte]))
-        negative_lows = np.uint8(negative_lows | negative_bitmap[byte] & ~high_bitmap[byte])
+    num_high = 0
+    negative_lows = np.uint32(0)
+    for word in range(_BITMAP_WORDS):
+        num_high += _count_ones(words[_HIGH_BITMAP + word])
+        negative_lows = np.uint32(negative_lows | words[_NEGATIVE_BITMAP + word] & ~words[_HIGH_BITMAP + word])
 
-    if not add_squares(high_level, _widen(num_high), squares):
+    low_level, high_level = _get_levels(words)
+    if not add_squares(high_level, num_high, squares):
         return False
     if low_level:
-        return low_level < high_level and add_squares(low_level, length - _widen(num_high), squares)
+        return low_level < high_level and add_squares(low_level, length - num_high, squares)
     return not negative_lows
 
 
 @kernel
-def _count_ones(byte: np.uint8) -> np.uint8:
-    pairs = np.uint8(byte - (byte >> 1 & 0x55))
-    halves = np.uint8((pairs & 0x33) + (pairs >> 2 & 0x33))
-    return np.uint8((halves & 15) + (halves >> 4))
+def _get_levels(words: _Words) -> tuple[int, int]:
+    """Return the bfloat16 bits of a block's low and high level."""
+    return _widen(words[0]) & 0xFFFF, _widen(words[0]) >> 16
 
 
 @kernel
-def read_block(data: _Bytes, into: Float32s) -> None:
-    """Write the numbers of a valid block to ``into``, which has the block's length."""
-    low_level, high_level, high_bitmap, negative_bitmap = _split_block(data)
+def _count_ones(word: np.uint32) -> int:
+    bits = _widen(word)
+    pairs = bits - (bits >> 1 & 0x55555555)
+    nibbles = (pairs & 0x33333333) + (pairs >> 2 & 0x33333333)
+    octets = (nibbles + (nibbles >> 4)) & 0x0F0F0F0F
+    return int(octets * 0x01010101 >> 24 & 0xFF)  # the product adds all four bytes in the highest one
+
+
+@kernel
+def _read_block(words: _Words, into: Float32s) -> None:
+    """Write the numbers of a valid block to ``into``, which has room for a whole block."""
+    low_level, high_level = _get_levels(words)
     low = get_level(low_level)
     high = get_level(high_level)
 
-    for start in range(0, len(into), _WORD):
-        part = view_part(into, start, min(_WORD, len(into) - start))
-        high_word = np.uint32(0)
-        negative_word = np.uint32(0)
-        for byte in range(-(-len(part) // 8)):
-            high_word = np.uint32(high_word | np.uint32(high_bitmap[start // 8 + byte]) << (8 * byte))
-            negative_word = np.uint32(negative_word | np.uint32(negative_bitmap[start // 8 + byte]) << (8 * byte))
-        for i in range(len(part)):
+    for word in range(_BITMAP_WORDS):
+        high_bits = words[_HIGH_BITMAP + word]
+        negative_bits = words[_NEGATIVE_BITMAP + word]
+        for i in range(_WORD):
             bit = np.uint32(np.uint32(1) << np.uint32(i))
-            magnitude = high if np.uint32(high_word & bit) else low
-            part[i] = -magnitude if np.uint32(negative_word & bit) else magnitude
+            magnitude = high if np.uint32(high_bits & bit) else low
+            into[word * _WORD + i] = -magnitude if np.uint32(negative_bits & bit) else magnitude
