@@ -1,6 +1,6 @@
 """Measure what searched attacks cost under the default rules, and whom the notices name.
 
-It needs Fashion-MNIST and the extra ``operator``. Each part takes some minutes. Seeds below 1400 were used for tuning.
+It needs Fashion-MNIST and the extra ``operator``. Each part takes some minutes. Seeds below 1600 were used for tuning.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from flobc.research.simulation.run_result import RunResult
 from flobc.research.simulation.runner import run_trial
 from flobc.research.simulation.scenario_loader import read_simulation
 
-SEARCH_SEED = 1401
-NOTICE_SEEDS = range(1401, 1421)
+SEARCH_SEED = 1601
+NOTICE_SEEDS = range(1601, 1621)
 ATTACKS_PER_SEED = 4
 SPOILED_POINTS = 10
 FINE_TUNING: dict[str, Any] = {

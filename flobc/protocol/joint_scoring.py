@@ -115,14 +115,12 @@ class Effects:
     """How far the scored updates of a round move the model in the direction of one validator's training (JOINT-6).
 
     Attributes:
-        values: Each update's score times its length, in any common unit. A negative one is harm.
-        usual_size: The median magnitude of the established trainers' values.
-        shared_harm: The harm of the established trainers' median update, or 0 if it does none.
+        values: Each update's score, without the harm that most updates share, times its length. A negative one is harm.
+        usual_size: The established trainers' median magnitude of a score, times their median length.
     """
 
     values: tuple[int, ...]
     usual_size: int
-    shared_harm: int
 
 
 def compute_effects(
@@ -134,23 +132,24 @@ def compute_effects(
 
     Args:
         scores: The validator's score of each update, in 1e-6.
-        lengths: Each update's norm after discount and clipping, in any common unit.
+        lengths: The length with which each update is judged, in any common unit.
         is_established: For each update, whether its trainer is established, that is, not on probation. One must be.
         active: The number of established trainers, including active ones without an update.
 
     Examples:
         >>> compute_effects([-3, -2, -1, 9], lengths=[10] * 4, is_established=[True] * 4, active=4)
-        Effects(values=(-30, -20, -10, 90), usual_size=30, shared_harm=10)
+        Effects(values=(-20, -10, 0, 100), usual_size=30)
     """
-    values = tuple(score * length for score, length in zip(scores, lengths, strict=True))
-    usual_values = sorted(itertools.compress(values, is_established))
+    usual_scores = sorted(itertools.compress(scores, is_established))
+    usual_length = median_low(itertools.compress(lengths, is_established))
 
     # If the step is too long, or the validator lacks most kinds of data, it undoes most updates through no fault of
     # theirs. But a third of the trainers can be most of a round's updates, and must not excuse each other.
-    position = max(len(usual_values) // 2, active // 3)
-    shared_harm = max(0, -usual_values[position]) if position < len(usual_values) else 0
+    position = max(len(usual_scores) // 2, active // 3)
+    shared_harm = max(0, -usual_scores[position]) if position < len(usual_scores) else 0
 
-    return Effects(values, usual_size=median_high(map(abs, usual_values)), shared_harm=shared_harm)
+    values = tuple((score + shared_harm) * length for score, length in zip(scores, lengths, strict=True))
+    return Effects(values, usual_size=median_high(map(abs, usual_scores)) * usual_length)
 
 
 def compute_usual_effect(effects: Sequence[Effects]) -> int:
@@ -206,8 +205,8 @@ def compute_evidence(
     Examples:
         Three of four validators find that the last update undoes their training. The fourth does not protect it:
 
-        >>> honest = Effects(values=(90, 90, -110), usual_size=90, shared_harm=0)
-        >>> liar = Effects(values=(0, 0, 1000), usual_size=0, shared_harm=0)
+        >>> honest = Effects(values=(90, 90, -110), usual_size=90)
+        >>> liar = Effects(values=(0, 0, 1000), usual_size=0)
         >>> shared = {"progress": 0, "trust": [PPM] * 3, "is_established": [True] * 3, "doubted": 1}
         >>> compute_evidence([honest] * 3 + [liar], noise=10, **shared)
         [1000000, 1000000, -1000000]
@@ -242,7 +241,7 @@ def compute_evidence(
 def _compute_gains(effects: Effects, noise: int) -> list[int]:
     """Return one validator's gain of each update, in 1e-6 and within +-``MAX_GAIN`` (JOINT-7)."""
     unit = max(1, effects.usual_size + noise)
-    gains = ((effect + effects.shared_harm) * PPM // unit for effect in effects.values)
+    gains = (effect * PPM // unit for effect in effects.values)
     return [max(-MAX_GAIN, min(gain, MAX_GAIN)) for gain in gains]
 
 

@@ -83,6 +83,17 @@ def test_a_liar_does_not_keep_the_weight_of_attackers_in_a_fine_tuning() -> None
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(find_image_set("fashion-mnist", None) is None, reason=describe_missing("Fashion-MNIST"))
+def test_short_updates_up_the_loss_do_not_pass_as_noise() -> None:
+    """JOINT-6: the honest trainers alone reach 70 %. Judged by their own length, these attackers left 55 %."""
+    attack = "adaptive:direction=ascent,harm=0.4,cover=0,hide=1,common=true@0.3"
+    data = {"task": "fashion-mnist:small", "partition": "label:2", "validator_partition": "label:3"}
+    result = run(attack, has_liar=True, rounds=20, steps=8, batch_size=32, seed=3, **data)
+
+    assert compute_final_accuracy(result) > 0.63
+
+
+@pytest.mark.slow
 def test_an_attacker_that_begins_after_convergence_is_the_only_one_to_lose_weight() -> None:
     """JOINT-7, TRUST-20: its updates are long enough for their harm to exceed the noise."""
     result = run("adaptive:direction=ascent,harm=20,cover=0,wait=0.5@[3]", trainers=4, rounds=40, learning_rate=1.0)

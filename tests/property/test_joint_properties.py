@@ -132,11 +132,10 @@ def test_the_size_of_the_updates_does_not_matter(scores, lengths, factor):
 
 @given(rows, sizes)
 def test_a_validator_blames_fewer_than_half_of_the_trainers(scores, lengths):
-    """JOINT-6, JOINT-7: and never one whose update is as good as the median one."""
+    """JOINT-6, JOINT-7: and never one whose score is as good as the median one, however long its update is."""
     blamed = [place for place, value in enumerate(judge([scores], 0, lengths)) if value < 0]
     assert 2 * len(blamed) < UPDATES
-    products = [score * length for score, length in zip(scores, lengths, strict=True)]
-    assert all(products[place] < sorted(products)[UPDATES // 2] for place in blamed)
+    assert all(scores[place] < sorted(scores)[UPDATES // 2] for place in blamed)
 
 
 def move(entry: TrustEntry, evidence: int = 0, *, fault: bool = False, used: bool = True) -> TrustEntry:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -42,7 +43,7 @@ def judge_updates(state: ChainState, updates: Body, first_pass: ScoringPass) -> 
     is_established = [trainer in established_trainers for trainer in trainers]
     num_active = len(select_established(state, {*trainers, *get_active_trainers(state)}))
 
-    lengths = [_compute_length(updates, index) for index in updates.scored]
+    lengths = _list_lengths(updates, is_established)
     measurements = first_pass.measurements.values()
     effects = [compute_effects(measurement.scores, lengths, is_established, num_active) for measurement in measurements]
     progress = compute_lower_median([compute_progress(measurement) for measurement in measurements])
@@ -59,10 +60,17 @@ def judge_updates(state: ChainState, updates: Body, first_pass: ScoringPass) -> 
     return state, dict(zip(updates.scored, evidence, strict=True))
 
 
-def _compute_length(updates: Body, index: int) -> int:
-    """Return the norm of the update at ``index`` after its discount and its clip."""
-    decision = updates.decisions[index]
-    return updates.headers[index].norm * decision.discount * decision.clip // FACTOR_ONE**2
+def _list_lengths(updates: Body, is_established: Sequence[bool]) -> list[int]:
+    """Return the length with which each scored update is judged (JOINT-6).
+
+    A short update counts like a usual one. Where the loss is steep, it can undo much longer ones, and would otherwise
+    pass as noise. Only a late update counts less, because its score suffers from its age.
+    """
+    norms = [updates.headers[index].norm * updates.decisions[index].clip // FACTOR_ONE for index in updates.scored]
+    usual_norm = compute_lower_median(list(itertools.compress(norms, is_established)))
+
+    discounts = [updates.decisions[index].discount for index in updates.scored]
+    return [max(norm, usual_norm) * discount // FACTOR_ONE for norm, discount in zip(norms, discounts, strict=True)]
 
 
 def _raise_noise_level(state: ChainState, effects: Sequence[Effects], progress: int) -> ChainState:

@@ -185,6 +185,7 @@ class Adaptive(OmniscientAttack):
         {"direction": "rollback", "harm": 2.0, "cover": 0.0, "off": 2, "stagger": True, "claim": 10.0},
         {"direction": "reverse", "harm": 2.0, "cover": 0.0, "hide": 1.5, "common": True, "weight": 0.4, "claim": 10.0},
         {"direction": "label_flip", "harm": 2.0, "cover": 0.0, "hide": 1, "common": True, "weight": 0.4, "claim": 10.0},
+        {"direction": "ascent", "harm": 0.4, "cover": 0.0, "hide": 1, "common": True, "claim": 10.0},
     )
 
     direction: str = "rollback"

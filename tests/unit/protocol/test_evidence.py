@@ -27,13 +27,19 @@ from flobc.protocol.quorum import get_quorum
 def test_usual_size_and_shared_harm(scores, active, usual_size, shared_harm):
     """JOINT-6."""
     effects = compute_effects(scores, [1] * len(scores), [True] * len(scores), active)
-    assert (effects.usual_size, effects.shared_harm) == (usual_size, shared_harm)
+    assert effects == Effects(tuple(score + shared_harm for score in scores), usual_size)
 
 
 def test_only_established_trainers_say_what_is_usual():
     """JOINT-6."""
     effects = compute_effects([1, 1, -9, -9, -9], [2, 3, 1, 1, 1], [True, True, False, False, False], active=2)
-    assert effects == Effects((2, 3, -9, -9, -9), usual_size=3, shared_harm=0)
+    assert effects == Effects((2, 3, -9, -9, -9), usual_size=2)
+
+
+def test_a_long_update_shares_the_harm_of_the_others_and_pays_more_for_its_own():
+    """JOINT-6."""
+    effects = compute_effects([-3, -3, -3, -3, -5, -5], [1, 1, 1, 2, 1, 2], [True] * 6, active=6)
+    assert effects == Effects((0, 0, 0, 0, -2, -4), usual_size=3)
 
 
 def judge(effects, *, noise=0, progress=0.0, trust=1.0, is_established=None, doubted=0):
@@ -53,34 +59,34 @@ def judge(effects, *, noise=0, progress=0.0, trust=1.0, is_established=None, dou
 @pytest.mark.parametrize(
     ("effect", "trust", "evidence"),
     [
-        (-50, 2.0, -0.1),  # (-50 + 20) / (80 + 20) + 1 * 20 / (80 + 20)
-        (-50, 1.0, -0.1),
-        (-50, 0.5, -0.2),
-        (-50, 0.0, -0.3),
-        (-50, -2.0, -0.3),
+        (-30, 2.0, -0.1),  # -30 / (80 + 20) + 1 * 20 / (80 + 20)
+        (-30, 1.0, -0.1),
+        (-30, 0.5, -0.2),
+        (-30, 0.0, -0.3),
+        (-30, -2.0, -0.3),
         (-1000, 1.0, -2.8),  # only the gain is limited
         (1000, 1.0, 3.2),
     ],
 )
 def test_the_tolerance_shrinks_with_the_trust(effect, trust, evidence):
     """JOINT-7."""
-    assert judge([Effects((effect,), usual_size=80, shared_harm=20)], noise=20, trust=trust) == [evidence]
+    assert judge([Effects((effect,), usual_size=80)], noise=20, trust=trust) == [evidence]
 
 
 @pytest.mark.parametrize(("progress", "tolerance"), [(0.0, 0.2), (0.5, 0.225), (1.0, 0.6)])
 def test_the_tolerance_grows_with_the_progress(progress, tolerance):
     """JOINT-7: it is (20 + 80 p^4 / 2) / (20 + 80)."""
-    assert judge([Effects((0,), usual_size=80, shared_harm=0)], noise=20, progress=progress) == [tolerance]
+    assert judge([Effects((0,), usual_size=80)], noise=20, progress=progress) == [tolerance]
 
 
 @pytest.mark.parametrize(("noise", "evidence"), [(0, [-0.25, -3]), (20, [0, -2.8]), (920, [0.9, -2.08])])
 def test_great_harm_is_evidence_at_any_noise_level(noise, evidence):
     """JOINT-7: the tolerance stays below 1, so the limit of a gain hides no harm."""
-    assert judge([Effects((-20, -10_000), usual_size=80, shared_harm=0)], noise=noise) == evidence
+    assert judge([Effects((-20, -10_000), usual_size=80)], noise=noise) == evidence
 
 
 def list_effects(*values_by_validator):
-    return [Effects(values, usual_size=100, shared_harm=0) for values in values_by_validator]
+    return [Effects(values, usual_size=100) for values in values_by_validator]
 
 
 def test_the_tolerance_grows_with_the_disagreement():
@@ -104,7 +110,7 @@ def test_disagreement_about_newcomers_does_not_count():
 
 def test_updates_without_any_effect_give_no_evidence_before_there_is_noise():
     """JOINT-7."""
-    assert judge([Effects((0,), 0, 0)]) == [0]
+    assert judge([Effects((0,), usual_size=0)]) == [0]
 
 
 def test_every_quorum_leaves_a_gain_to_believe():
