@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+from flobc.host.process_memory import skip_last_collection
 from tests.support.brokers import kafka_address  # noqa: F401  a fixture for every folder
 from tests.support.redis_server import redis_address  # noqa: F401  a fixture for every folder
 
@@ -64,6 +65,7 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.freeze()
         gc.set_threshold(COLLECT_AFTER)
         gc.enable()
+        skip_last_collection()
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

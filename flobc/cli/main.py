@@ -18,7 +18,6 @@ code  meaning
 
 from __future__ import annotations
 
-import atexit
 import errno
 import gc
 import os
@@ -44,6 +43,7 @@ from flobc.errors import (
     find_own_code,
 )
 from flobc.extras import explaining_missing_extras
+from flobc.host.process_memory import skip_last_collection
 from flobc.learning.user_code.plugins import ALLOW_VARIABLE, allow_rules
 from flobc.text.formatting import show_text
 
@@ -147,7 +147,7 @@ def spare_collector() -> None:
     to visit them again and again at the start, and 0.6 s at the end.
     """
     gc.set_threshold(_GC_THRESHOLD)
-    atexit.register(gc.freeze)
+    skip_last_collection()
 
 
 def carry_out(arguments: Sequence[str], stop: StopSignal) -> int:

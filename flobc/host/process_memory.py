@@ -6,6 +6,7 @@ that other programs call.
 
 from __future__ import annotations
 
+import atexit
 import ctypes
 import gc
 import platform
@@ -123,6 +124,15 @@ def reduced_garbage_collection() -> Iterator[None]:
         gc.set_threshold(*previous_thresholds)
         if must_freeze:
             gc.unfreeze()
+
+
+def skip_last_collection() -> None:
+    """Spare the garbage collection at the end of the process, which takes 0.6 s with torch, if that does no harm.
+
+    torch's optimisers import triton, which prints 35 lines about leaks unless its objects are collected. So every
+    process that freezes objects, and then ends in the usual way, must call this.
+    """
+    atexit.register(lambda: gc.unfreeze() if "triton" in sys.modules else gc.freeze())
 
 
 _LOADING_THRESHOLD = 100_000

@@ -21,7 +21,7 @@ from flobc.adapters.prometheus import Metrics
 from flobc.chain.machine_info import describe_machine
 from flobc.errors import FlobcError, LogLostError, UsageError, VersionError, describe_origin, find_own_code
 from flobc.extras import explaining_missing_extras
-from flobc.host.process_memory import RELEASE_S, keep_freed_memory, release_freed_memory
+from flobc.host.process_memory import RELEASE_S, keep_freed_memory, release_freed_memory, skip_last_collection
 from flobc.learning.user_code.plugins import allow_rules
 from flobc.ports.telemetry import NO_TRACES, Tracer
 from flobc.runtime import connection_monitor
@@ -80,6 +80,7 @@ def run_service(
         set_up_logging(settings.log_level)
         allow_rules(settings.allow_rules.split(","))
         keep_freed_memory()
+        skip_last_collection()
 
         with _open_loop(program, settings, open_tracer(program, settings), workers, prepare_worker) as loop:
             run(settings, loop)

@@ -7,7 +7,6 @@ quote the data; the site decides what of it leaves.
 
 from __future__ import annotations
 
-import gc
 import hashlib
 import logging
 import os
@@ -26,7 +25,7 @@ from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.config import value_types
 from flobc.errors import DataError, FlobcError, describe_origin
-from flobc.host.process_memory import collecting_rarely
+from flobc.host.process_memory import collecting_rarely, skip_last_collection
 from flobc.learning.data.task_uri import TaskUri
 from flobc.learning.frameworks.pytorch.device import set_device
 from flobc.learning.privacy.dp_sgd import require_gradients
@@ -406,7 +405,7 @@ def main() -> None:
 
     check = Job(inputs, data).check()
     write_atomically(work / CHECK, [check.model_dump_json().encode()], fsync=False)
-    gc.freeze()  # or the exit would spend half a second on the objects of torch
+    skip_last_collection()
 
 
 if __name__ == "__main__":

@@ -5,6 +5,8 @@ from __future__ import annotations
 import gc
 import platform
 import resource
+import subprocess
+import sys
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -110,3 +112,16 @@ def test_free_memory_ends_at_the_limit_of_a_control_group(
 def test_without_a_limit_the_free_memory_is_that_of_the_machine(tmp_path: Path) -> None:
     for root in (tmp_path / "no-linux", write_cgroups(tmp_path, "0::/a\n", {"a": UNLIMITED})):
         assert 10**6 < measure_free_bytes(root) <= psutil.virtual_memory().total
+
+
+@pytest.mark.slow
+def test_a_process_with_frozen_objects_and_triton_ends_in_silence() -> None:
+    program = """
+import contextlib, gc
+from flobc.host.process_memory import skip_last_collection
+skip_last_collection()
+with contextlib.suppress(ImportError):  # only torch's wheels for Linux with CUDA bring it
+    import triton
+gc.freeze()
+"""
+    assert subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stderr == ""

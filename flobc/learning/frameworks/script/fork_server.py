@@ -24,6 +24,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import IO
 
+from flobc.host.process_memory import skip_last_collection
 from flobc.learning.frameworks.script import entry
 
 
@@ -103,6 +104,7 @@ def _import_libraries() -> None:
     torch.optim.SGD([torch.zeros(1)])  # the first optimizer imports the compiler, which takes as long as torch
     gc.freeze()  # a collection in a fork would copy all pages with these objects
     gc.enable()
+    skip_last_collection()
 
 
 def _serve() -> list[int]:
