@@ -131,8 +131,8 @@ def compute_effects(
     Only established trainers say what is usual, because anyone may bring a crowd of newcomers.
 
     Args:
-        scores: The validator's score of each update, in 1e-6.
-        lengths: The length with which each update is judged, in any common unit.
+        scores: The validator's score of each update, times the discount of a late one, in 1e-6.
+        lengths: Each update's norm after clipping, in any common unit.
         is_established: For each update, whether its trainer is established, that is, not on probation. One must be.
         active: The number of established trainers, including active ones without an update.
 
@@ -148,8 +148,13 @@ def compute_effects(
     position = max(len(usual_scores) // 2, active // 3)
     shared_harm = max(0, -usual_scores[position]) if position < len(usual_scores) else 0
 
-    values = tuple((score + shared_harm) * length for score, length in zip(scores, lengths, strict=True))
-    return Effects(values, usual_size=median_high(map(abs, usual_scores)) * usual_length)
+    # Where the loss is steep, a short update can undo much longer ones. So its harm counts at the usual length.
+    values = []
+    for score, length in zip(scores, lengths, strict=True):
+        use = score + shared_harm
+        values.append(use * (length if use > 0 else max(length, usual_length)))
+
+    return Effects(tuple(values), usual_size=median_high(map(abs, usual_scores)) * usual_length)
 
 
 def compute_usual_effect(effects: Sequence[Effects]) -> int:

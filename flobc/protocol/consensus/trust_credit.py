@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -43,9 +42,12 @@ def judge_updates(state: ChainState, updates: Body, first_pass: ScoringPass) -> 
     is_established = [trainer in established_trainers for trainer in trainers]
     num_active = len(select_established(state, {*trainers, *get_active_trainers(state)}))
 
-    lengths = _list_lengths(updates, is_established)
+    lengths = [updates.headers[index].norm * updates.decisions[index].clip // FACTOR_ONE for index in updates.scored]
     measurements = first_pass.measurements.values()
-    effects = [compute_effects(measurement.scores, lengths, is_established, num_active) for measurement in measurements]
+    effects = [
+        compute_effects(_discount_scores(updates, measurement.scores), lengths, is_established, num_active)
+        for measurement in measurements
+    ]
     progress = compute_lower_median([compute_progress(measurement) for measurement in measurements])
     state = _raise_noise_level(state, effects, progress)
 
@@ -60,17 +62,10 @@ def judge_updates(state: ChainState, updates: Body, first_pass: ScoringPass) -> 
     return state, dict(zip(updates.scored, evidence, strict=True))
 
 
-def _list_lengths(updates: Body, is_established: Sequence[bool]) -> list[int]:
-    """Return the length with which each scored update is judged (JOINT-6).
-
-    A short update counts like a usual one. Where the loss is steep, it can undo much longer ones, and would otherwise
-    pass as noise. Only a late update counts less, because its score suffers from its age.
-    """
-    norms = [updates.headers[index].norm * updates.decisions[index].clip // FACTOR_ONE for index in updates.scored]
-    usual_norm = compute_lower_median(list(itertools.compress(norms, is_established)))
-
-    discounts = [updates.decisions[index].discount for index in updates.scored]
-    return [max(norm, usual_norm) * discount // FACTOR_ONE for norm, discount in zip(norms, discounts, strict=True)]
+def _discount_scores(updates: Body, scores: Sequence[int]) -> list[int]:
+    """Return one validator's scores, each times its update's discount, because a late update moves the model less."""
+    pairs = zip(updates.scored, scores, strict=True)
+    return [score * updates.decisions[index].discount // FACTOR_ONE for index, score in pairs]
 
 
 def _raise_noise_level(state: ChainState, effects: Sequence[Effects], progress: int) -> ChainState:

@@ -33,13 +33,19 @@ def test_usual_size_and_shared_harm(scores, active, usual_size, shared_harm):
 def test_only_established_trainers_say_what_is_usual():
     """JOINT-6."""
     effects = compute_effects([1, 1, -9, -9, -9], [2, 3, 1, 1, 1], [True, True, False, False, False], active=2)
-    assert effects == Effects((2, 3, -9, -9, -9), usual_size=2)
+    assert effects == Effects((2, 3, -18, -18, -18), usual_size=2)
 
 
 def test_a_long_update_shares_the_harm_of_the_others_and_pays_more_for_its_own():
     """JOINT-6."""
     effects = compute_effects([-3, -3, -3, -3, -5, -5], [1, 1, 1, 2, 1, 2], [True] * 6, active=6)
     assert effects == Effects((0, 0, 0, 0, -2, -4), usual_size=3)
+
+
+def test_a_short_update_earns_less_but_its_harm_is_not_excused():
+    """JOINT-6."""
+    effects = compute_effects([2, 2, 2, 2, -2], [10, 10, 10, 1, 1], [True] * 5, active=5)
+    assert effects == Effects((20, 20, 20, 2, -20), usual_size=20)
 
 
 def judge(effects, *, noise=0, progress=0.0, trust=1.0, is_established=None, doubted=0):
