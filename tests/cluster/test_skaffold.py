@@ -48,15 +48,15 @@ class Checkout:
         return self.log.read_text()
 
 
-def copy_repository(folder: Path, torch_index: str) -> None:
+def copy_repository(folder: Path, build_arguments: dict[str, str]) -> None:
     listed = subprocess.run(["git", "ls-files", "-z"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
     for name in filter(None, listed.split("\0")):
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, folder / name, follow_symlinks=False)
-    if torch_index:
+    if build_arguments:
         config = yaml.safe_load((folder / "skaffold.yaml").read_text())
         for artifact in config["build"]["artifacts"]:
-            artifact["docker"] |= {"network": "host", "buildArgs": {"TORCH_INDEX": torch_index}}
+            artifact["docker"] |= {"network": "host", "buildArgs": build_arguments}
         (folder / "skaffold.yaml").write_text(yaml.safe_dump(config))
 
 
@@ -73,8 +73,8 @@ def checkout(cluster: Cluster, tmp_path: Path) -> Iterator[Checkout]:
         settings |= {"SKAFFOLD_DEFAULT_REPO": REGISTRY, "SKAFFOLD_PROFILE": "kind"}
     environment = engine.environment | cluster.build_environment(tmp_path, docker=engine.client) | settings
     try:
-        with provide_torch() as index:
-            copy_repository(tmp_path / "checkout", index)
+        with provide_torch() as build_arguments:
+            copy_repository(tmp_path / "checkout", build_arguments)
             yield Checkout(tmp_path / "checkout", environment, Release(cluster, "flobc", "flobc"))
     finally:
         engine.stop()

@@ -21,12 +21,19 @@ from tests.support.cluster.binaries import get_cache, install_package
 
 # A fixed port, because the address is part of the key under which Docker caches the layer.
 _ADDRESS = ("127.0.0.1", 15002)
+_BUILD = "cpu_generic_py311*"
 _TAG = "cp311-cp311-linux_x86_64"
+
+
+def has_torch(version: str) -> bool:
+    """Return whether conda-forge has this version. It gets a new one some weeks after PyPI."""
+    command = ["micromamba", "search", "--override-channels", "--channel", "conda-forge", f"pytorch={version}={_BUILD}"]
+    return f" {version} " in subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
 
 def install_torch(version: str) -> Path:
     """Return the prefix of conda-forge's torch for the images' Python."""
-    return install_package("pytorch", version, "cpu_generic_py311*")
+    return install_package("pytorch", version, _BUILD)
 
 
 @contextmanager

@@ -18,7 +18,7 @@ from pathlib import Path
 from flobc.adapters.detached_processes import DetachedProcess
 from flobc.version import __version__
 from tests.support.cluster.binaries import get_cache
-from tests.support.cluster.cpu_torch import serve_index
+from tests.support.cluster.cpu_torch import has_torch, serve_index
 from tests.support.cluster.stand_ins import DEBIAN, LABEL, STAND_INS, prepare_debian, prepare_stand_in
 from tests.support.images import IMAGES
 from tools.setup import find_cpu_wheel
@@ -86,8 +86,9 @@ def build_images(engine: Engine) -> list[str]:
     for name in IMAGES:
         provide_image(engine, name)
     names = []
-    with provide_torch() as index:
-        options = ["--network", "host", "--build-arg", f"TORCH_INDEX={index}"] if index else []
+    with provide_torch() as arguments:
+        options = ["--network", "host"] if arguments else []
+        options += [f"--build-arg={name}={value}" for name, value in arguments.items()]
         for role in ROLES:
             names.append(f"flobc-{role}:{__version__}")
             engine.build(ROOT / "services" / "Dockerfile", names[-1], ROOT, "--target", role, *options)
@@ -116,13 +117,15 @@ def _answers(client: str, environment: dict[str, str]) -> bool:
 
 
 @contextmanager
-def provide_torch() -> Iterator[str]:
-    """Yield the address of an index on this machine with torch for CPUs; empty if PyTorch's own can be reached."""
+def provide_torch() -> Iterator[dict[str, str]]:
+    """Yield the build arguments with which the images get torch. There are none if PyTorch's index can be reached."""
     if find_cpu_wheel(TORCH_VERSION, []):
-        yield ""
-    else:
+        yield {}
+    elif has_torch(TORCH_VERSION):
         with serve_index(TORCH_VERSION) as index:
-            yield index
+            yield {"TORCH_INDEX": index}
+    else:
+        yield {"TORCH": "locked"}
 
 
 def provide_image(engine: Engine, name: str) -> None:
