@@ -96,7 +96,7 @@ class Capacity:
     kept_update_rounds: int
 
     def require_room(self, model: ModelSpec, params: ChainParams) -> None:
-        """Check that the release can hold a new chain.
+        """Check that the release can hold a chain.
 
         Args:
             model: The chain's model.
@@ -127,7 +127,7 @@ class Capacity:
             options = " ".join(f"--set {key}={show_quantity(size)}" for key, size in self._advise(usual).items())
             raise UsageError(
                 f"This release cannot hold a model of {model.size:,} weights with the codec {params.codec}: "
-                f"{'; '.join(shortages)} (`flobc docs sizing`). Install it with: {options}"
+                f"{'; '.join(shortages)} (`flobc docs sizing`). Give Helm these options: {options}"
             )
 
     def _advise(self, usual: Deployment) -> dict[str, float]:

@@ -87,6 +87,11 @@ class Deployment:
         return self.sync.max_staleness if self.sync.scheme != "bsp" and is_bounded else 0
 
     @property
+    def updates_per_round(self) -> int:
+        """The most updates that all trainers publish in a round. Under ``ssp`` and ``bap``, each may send several."""
+        return self.trainers * (1 if self.sync.scheme == "bsp" else self.sync.max_updates_per_round)
+
+    @property
     def max_blocks(self) -> float:
         """The greatest number of stored blocks: old ones are deleted in steps of an eighth."""
         return self.kept_blocks * (1 + 1 / PRUNING_STEPS)
@@ -172,7 +177,7 @@ def compute_kafka_disk(chain: Deployment) -> float:
     window_s = compute_updates_window_s(chain.sync) or 0
     rounds = 2 * window_s / (chain.sync.round_timeout_ms / 1000) + CHECK_HOURS * chain.rounds_per_hour
     rounds = max(rounds, chain.kept_update_rounds)
-    return chain.max_blocks * log_bytes + SEGMENT_BYTES + rounds * chain.trainers * chain.update_bytes
+    return chain.max_blocks * log_bytes + SEGMENT_BYTES + rounds * chain.updates_per_round * chain.update_bytes
 
 
 def compute_redis_memory(chain: Deployment) -> float:
@@ -207,7 +212,7 @@ def compute_validator_disk(chain: Deployment) -> float:
         round_bytes = chain.trainers * chain.update_bytes
         journal_rounds = min(CHECKPOINT_ROUNDS, (chain.model_bytes + chain.state_bytes) // round_bytes + 1)
 
-    updates = (chain.late_rounds + 1 + max(LINGERING_ROUNDS, journal_rounds)) * chain.trainers
+    updates = (chain.late_rounds + 1 + max(LINGERING_ROUNDS, journal_rounds)) * chain.updates_per_round
     models = chain.late_rounds + 4 + bool(journal_rounds)  # earlier bases stay only if updates are scored alone
     steps = max(FEWEST_STEPS, chain.steps_per_model, journal_rounds) + 1
     return updates * chain.update_bytes + steps * chain.step_bytes + models * chain.model_bytes + 3 * chain.state_bytes
@@ -227,11 +232,13 @@ def compute_trainer_memory(chain: Deployment) -> float:
     """A trainer's memory: 720 MiB with torch, four models, its residual and its update.
 
     It holds the old and the new model while it applies a step, and the trained one while it encodes. With another
-    scheme than `bsp`, it needs two more for the training during the pause.
+    scheme than `bsp`, it needs two more for the training during the pause. Trainers in one process share only the old
+    and the new model.
     """
     # Measured with ``sign``: 4.4 to 4.8 models in all from 25 to 124 million weights, and 7.2 with ``ssp``.
-    models = 4 if chain.sync.scheme == "bsp" else 6
-    vectors_bytes = models * chain.model_bytes + chain.residual_bytes + chain.update_bytes
+    own_models = 2 if chain.sync.scheme == "bsp" else 4
+    own_bytes = own_models * chain.model_bytes + chain.residual_bytes + chain.update_bytes
+    vectors_bytes = 2 * chain.model_bytes + chain.trainers_per_process * own_bytes
     return chain.process_bytes + chain.task_bytes + vectors_bytes
 
 

@@ -29,6 +29,7 @@ from flobc.errors import TransientError, UsageError
 from flobc.learning.data.partitioning import BY_SITE
 from flobc.learning.task_api.common_examples import FILE_NAME
 from flobc.learning.user_code.task_code import validate_same_code
+from flobc.ops.capacity import parse_capacity
 from flobc.ops.k8s_jobs.connection import open_namespace
 from flobc.ops.k8s_jobs.data_division import divide_data
 from flobc.ops.k8s_jobs.release_values import FIXED, ReleaseValues, read_release_values
@@ -89,6 +90,7 @@ def _check_upgrade(client: NamespaceClient, chain: StoredObject, values: Release
     genesis = require_supported(chain.entries["genesis"], name)
     values.require_same_chain(name, chain.annotations)
     validate_same_code(genesis.task, genesis.code)
+    parse_capacity(os.environ["CAPACITY"]).require_room(genesis.model, genesis.params)
     if genesis.params.admission.mode == "allowlist":
         _require_founders(client, values)
 

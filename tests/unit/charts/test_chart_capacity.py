@@ -133,6 +133,16 @@ def test_the_chains_own_codec_counts() -> None:
     assert "with the codec float32" in refuse(values, 20_000_000, replace(PARAMS, codec="float32"))
 
 
+def test_trainers_in_one_pod_each_need_memory() -> None:
+    assert "a trainer's memory" in refuse({"trainers": {"perPod": 16, "storage": "100Gi"}}, 25_000_000)
+
+
+def test_further_updates_need_room_in_kafka() -> None:
+    values = {"ratio": "4:4", "rounds": 100, "kafka": {"keepUpdates": True, "bundled": {"storage": "2Gi"}}}
+    require_room(values, RESNET_18)
+    assert "Kafka's volume" in refuse(values, RESNET_18, replace(PARAMS, sync=replace(PARAMS.sync, scheme="ssp")))
+
+
 def test_no_limit_on_staleness_refuses_no_small_model() -> None:
     require_room({}, 1_000, replace(PARAMS, sync=replace(PARAMS.sync, scheme="bap", max_staleness=UNBOUNDED_STALENESS)))
 

@@ -114,6 +114,16 @@ def test_invalid_a_model_that_the_release_cannot_hold_leaves_nothing_behind(api:
     assert api.objects == {}
 
 
+def test_invalid_an_upgrade_whose_limits_cannot_hold_the_chain(published: Api) -> None:
+    capacity = json.loads(build_capacity(VALUES))
+    for limit in capacity["limits"]:
+        limit["bytes"] = 1
+
+    refused = publish(published, CAPACITY=json.dumps(capacity))
+    assert refused.returncode == 2
+    assert "--set kafka.bundled.storage=" in refused.stderr
+
+
 def test_an_existing_chain_is_left_unchanged(published: Api) -> None:
     before = dict(published.objects)
     assert publish(published).returncode == 0
