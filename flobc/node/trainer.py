@@ -341,7 +341,7 @@ class TrainerNode:
         self._last_inputs = duty_inputs
 
         self._correct_status()
-        self._stop_if_useless()
+        self.stop_if_useless()
 
         for duty in self._get_duties():
             if isinstance(duty, Publish) and isinstance(duty.message, Join | MaskingKey):
@@ -363,7 +363,8 @@ class TrainerNode:
             self._stop.set()
             self._on_stop()
 
-    def _stop_if_useless(self) -> None:
+    def stop_if_useless(self) -> None:
+        """Stop the running training if no block can use its update any more (ROUND-31)."""
         duty = self._running_duty
         if duty is None or self._stop.is_set() or rules.is_of_use(self._role, self._state, duty):
             return

@@ -601,7 +601,8 @@ class HostedTrainer:
         self._node.stop_training()
 
     def on_block(self, state: ChainState) -> None:
-        """Check whether the trainer takes part in the chain. Cancel and delete updates that are too old."""
+        """Check whether the trainer takes part in the chain. Stop, cancel and delete work that is too old."""
+        self._node.stop_if_useless()  # a minimum interval between rounds may delay the next ``step``
         if not self._node.has_finished:
             self._participation.on_block(state)
 

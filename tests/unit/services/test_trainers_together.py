@@ -127,6 +127,32 @@ def test_a_block_stops_the_further_training_before_the_next_one_starts(
     require_no_conflict(simulation)
 
 
+@pytest.mark.parametrize("simulation", [("ssp", ENDLESS_MS)], indirect=True)
+def test_a_block_stops_the_further_training_also_while_the_next_round_must_wait(
+    simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """ROUND-31."""
+    train = simulation.task.train
+    events: list[str] = []
+
+    def train_until_stopped(vector, examples, settings, seed):
+        if examples is simulation.trainer_shards[0]:
+            events.append("start")
+            if len(events) > 1:
+                wait_until(lambda: should_stop(1), "the stop")
+                events.append("stopped")
+        return train(vector, examples, settings, seed)
+
+    monkeypatch.setattr(simulation.task, "train", train_until_stopped)
+    simulation.min_interval_ms = ENDLESS_MS
+    simulation.start_trainer(0)
+    wait_until(lambda: len(events) == 2, "the further training")
+
+    for index in TRAINERS[1:]:
+        simulation.start_trainer(index)
+    wait_until(lambda: "stopped" in events, "its stop")
+
+
 def read_metrics(simulation: ServiceSimulation) -> dict[str, float]:
     """What the first process of trainers serves to Prometheus."""
     metrics = simulation.trainers[0].loop.metrics

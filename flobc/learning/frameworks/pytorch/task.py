@@ -125,6 +125,7 @@ from flobc.learning.task_api.task import (
 )
 from flobc.protocol.chain_metric import ChainMetric
 from flobc.protocol.genesis import ModelSpec
+from flobc.text.warning_once import warn_once
 
 if TYPE_CHECKING:
     from flobc.learning.frameworks.pytorch.vmap_training import BatchedModel
@@ -417,10 +418,14 @@ class TorchTask:
         with replica.seeded(_choose_noise_seed(seed), draws=True), mixing_seeds(seed):
             try:
                 run_loop(loop, replica, batches, settings)
-            except StopIteration:  # the loop has called ``next`` after a stop had ended the batches
+            except Exception as error:  # a correct loop may rely on its number of batches, which a stop has cut
                 if not should_stop(batches.steps):
                     raise
                 # Its progress is dropped, because its last lines have not run. They may add noise, for example.
+                warn_once(
+                    f"The loop of {self.name} raises {type(error).__name__} if a block ends its batches early, so its "
+                    "progress during the pause is lost; let it accept any number of batches."
+                )
                 return TrainResult(vector, len(examples), math.nan, batches.steps)
         return TrainResult(replica.read(), len(examples), math.nan, batches.steps)
 

@@ -37,6 +37,12 @@ def call_next(module, batches, _settings):
         take_step(module, *next(remaining))
 
 
+def average_the_third_batch(module, batches, _settings):
+    sizes = [len(labels) for number, (_, labels) in enumerate(batches) if number == 2]
+    with torch.no_grad():
+        module.bias.add_(sum(sizes) / len(sizes))
+
+
 def build_task(loop=None):
     return TorchTask("tiny", lambda: nn.Linear(4, 2), lambda _: Splits(SHARD, SHARD, SHARD), SETTINGS, train_model=loop)
 
@@ -60,11 +66,13 @@ def test_a_stopped_training_gives_the_model_of_a_shorter_one(loop, models, momen
         np.testing.assert_array_equal(actual.vector, expected.vector)
 
 
-def test_a_loop_that_misses_its_batches_after_a_stop_has_no_progress():
-    task = build_task(call_next)
+@pytest.mark.parametrize("loop", [call_next, average_the_third_batch])
+def test_a_loop_that_misses_its_batches_after_a_stop_has_no_progress(loop, caplog):
+    task = build_task(loop)
     with stoppable_by([StopSignal(max_steps=2)]):
         result = task.train(task.initial_vector(0), SHARD, SETTINGS, 0)
     np.testing.assert_array_equal(result.vector, task.initial_vector(0))
+    assert "its progress during the pause is lost" in caplog.text
 
 
 def test_trainings_in_one_pass_continue_while_one_of_them_is_of_use():
