@@ -113,10 +113,10 @@ MODELS: dict[str, tuple[Callable[[], nn.Module], Callable[[DataSource], Splits],
 }
 
 
-def describe(name: str, codec: str, seeds: list[int]) -> str:
+def describe(name: str, codec: str, partition: str, seeds: list[int]) -> str:
     """Train one model with each seed, and return a line with its accuracies and the size of its updates."""
     task = TorchTask(name, *MODELS[name])
-    results = [flobc.run(task=task, codec=codec, seed=seed, **OPTIONS) for seed in seeds]
+    results = [flobc.run(task=task, codec=codec, partition=partition, seed=seed, **OPTIONS) for seed in seeds]
     accuracies = [100 * result.test_accuracy for result in results]
     traffic = compute_traffic(results[0].prepared.genesis, validators=1)
 
@@ -129,13 +129,14 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--models", nargs="+", choices=MODELS, default=list(MODELS))
     parser.add_argument("--codecs", nargs="+", default=["int16", "auto"])
+    parser.add_argument("--partition", default="iid")
     parser.add_argument("--seeds", nargs="+", type=int, default=list(SEEDS))
     options = parser.parse_args()
 
     logging.disable(logging.WARNING)
     for name in options.models:
         for codec in options.codecs:
-            print(describe(name, codec, options.seeds), flush=True)
+            print(describe(name, codec, options.partition, options.seeds), flush=True)
 
 
 if __name__ == "__main__":

@@ -201,7 +201,8 @@ validators:
   # The size of each pod's /tmp, and of its shared memory.
   tmpSize: 1Gi
   # Resource requests and limits of a pod. The request suits digits, the limit up to 30 million parameters
-  # (`flobc docs sizing`). A training uses a thread for each core of the CPU limit, or else of the request.
+  # (`flobc docs sizing`). A training uses a thread for each core of the CPU limit, or else of the request;
+  # with `perPod` above 1, it uses one.
   resources:
     requests: {cpu: 100m, memory: 384Mi}
     limits: {memory: 2Gi}

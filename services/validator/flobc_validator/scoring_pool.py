@@ -325,13 +325,13 @@ class ScoringProcesses:
 
         Raises:
             DataError: If the vector is damaged.
-            TransientError: If it cannot be stored now.
         """
         for certified in self.journal.rounds[-1:]:
             header = certified.block.header
             # A worker that lacks the vectors may be waiting for the very node that asks.
             if digest in header.vectors and header.model == self._computed_model:
-                self.store_checkpoint()
+                with suppress(TransientError):  # with a full disk, the model still follows from its steps
+                    self.store_checkpoint()
         return self._models.open(digest) or self._models.get(digest)
 
     def store_checkpoint(self) -> None:

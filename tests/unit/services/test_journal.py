@@ -212,6 +212,15 @@ def test_a_peer_gets_all_vectors_of_the_newest_block(chain: RunResult, tmp_path:
         assert validator.list_checkpoints() == [0, 2]
 
 
+def test_a_peer_gets_the_newest_model_even_if_no_checkpoint_can_be_stored(chain: RunResult, tmp_path: Path) -> None:
+    validator = Validator(chain, tmp_path)
+    validator.advance_to(2)
+    validator.scorer.close()
+
+    assert validator.scorer.get(validator.headers[2].model) is not None
+    assert validator.list_checkpoints() == [0]
+
+
 def test_a_late_job_does_not_read_overwritten_vectors(chain: RunResult, tmp_path: Path) -> None:
     validator = Validator(chain, tmp_path)
     with closing(validator.scorer):
