@@ -10,7 +10,7 @@ import itertools
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +19,8 @@ import numpy as np
 import numpy.typing as npt
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
-from matplotlib.ticker import MaxNLocator
+from matplotlib.ticker import LogLocator, MaxNLocator, NullFormatter, StrMethodFormatter
+from matplotlib.transforms import ScaledTranslation
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.report.confidence_intervals import show_digits
@@ -39,8 +40,21 @@ _STYLE: dict[Any, Any] = {
 _MARKERS = ("o", "s", "^", "D", "v", "P", "X", "*", "<", ">")
 _DASHES = ("-", "--", ":", "-.")
 _MAX_MARKERS = 40
-"""Lines with more points than this get no markers."""
+"""A line with more points than this has a marker only on some of them."""
+_MARKED_DASH = (0, (4, 1.5))
+_MARKED_MARKER = "x"
 _MAX_COLUMNS = 3
+_MAX_TICKS = 12
+"""More labels than this would overlap on a panel's horizontal axis."""
+_MAX_BANDS = 2
+"""More bands than this mix into colours that belong to no line, so further intervals are drawn as error bars."""
+_BARS_PER_CURVE = 5
+_GROUP_WIDTH = 0.6
+"""Error bars at one position are spread over this share of the distance to the next position."""
+_MAX_SHIFT = 0.012
+"""On a numeric axis, neighbouring error bars are at most this share of the axis apart, so that they stay near it."""
+_LEGEND_INCHES = (1.9, 0.2)
+"""The room for one entry of a legend."""
 _PANEL_INCHES = (5.5, 4.2)
 _CELL_INCHES = (0.75, 0.34)
 _GALLERY_INCHES = (5.5, 0.5)
@@ -85,6 +99,9 @@ class Line:
         intervals: The ends of each point's confidence interval, or None for a point without one.
         bars: Whether each point has its own error bar. Otherwise the intervals form a band along the line.
         is_joined: Whether a line joins the points.
+        is_marked: Whether the line stands out from the others by its dashes and crosses, as that of an attacker does.
+        remark: What the legend adds to the name.
+        misses: A text for each horizontal position whose value is beyond any scale. It is shown at the top edge.
     """
 
     name: str
@@ -93,6 +110,14 @@ class Line:
     intervals: Sequence[tuple[float, float] | None] = ()
     bars: bool = False
     is_joined: bool = True
+    is_marked: bool = False
+    remark: str = ""
+    misses: Mapping[float, str] = field(default_factory=dict)
+
+    @property
+    def label(self) -> str:
+        """The whole text in the legend."""
+        return f"{self.name} ({self.remark})".lstrip() if self.remark else self.name
 
 
 @dataclass(frozen=True)
@@ -105,12 +130,15 @@ class Panel:
 
 @dataclass(frozen=True)
 class HeatPanel:
-    """A table with coloured cells. ``values``: a number for each row and column, or None if it is missing."""
+    """A table with coloured cells.
+
+    ``values`` has a number for each row and column, a text that says why there is none, or None if it is missing.
+    """
 
     title: str
     rows: tuple[str, ...]
     columns: tuple[str, ...]
-    values: tuple[tuple[float | None, ...], ...]
+    values: tuple[tuple[float | str | None, ...], ...]
 
 
 @dataclass(frozen=True)
@@ -153,81 +181,142 @@ def draw_lines(labels: AxisLabels, panels: Sequence[Panel], path: Path) -> None:
     columns = min(len(panels), _MAX_COLUMNS)
     rows = math.ceil(len(panels) / columns)
 
-    with drawing(_PANEL_INCHES[0] * columns, _PANEL_INCHES[1] * rows) as figure:
+    # A line has the same style in all panels, also if one of them lacks an earlier line.
+    names = list(dict.fromkeys(line.name for panel in panels for line in panel.lines))
+    width = _PANEL_INCHES[0] * columns
+    legend_columns = max(1, int(_PANEL_INCHES[0] / _LEGEND_INCHES[0]))
+    legend_height = _LEGEND_INCHES[1] * math.ceil(len(names) / legend_columns)
+
+    with drawing(width, (_PANEL_INCHES[1] + legend_height) * rows) as figure:
         figure.suptitle(labels.title)
         axes_grid = figure.subplots(rows, columns, squeeze=False, sharey=True)
         for axes, panel in itertools.zip_longest(axes_grid.flat, panels):
             if panel is None:
                 axes.set_visible(False)
-            else:
-                _draw_panel(axes, labels, panel)
+                continue
+
+            _draw_panel(axes, labels, panel, names)
+            if any(line.label for line in panel.lines):  # below the panel, where it hides no interval
+                offset = ScaledTranslation(0, -_find_label_inches(labels), figure.dpi_scale_trans)
+                anchor = {"bbox_to_anchor": (0.5, 0), "bbox_transform": axes.transAxes + offset}
+                axes.legend(fontsize=8, loc="upper center", ncols=legend_columns, frameon=False, **anchor)
         _write(figure, path)
 
 
-def _draw_panel(axes: Axes, labels: AxisLabels, panel: Panel) -> None:
-    """Draw a panel's lines, with its title, its axes, and a legend if a line has a name."""
+def _find_label_inches(labels: AxisLabels) -> float:
+    """Return the height of the ticks' texts and the label below a panel. Slanted texts grow with their length."""
+    return 0.4 + (0.03 * max(map(len, labels.names)) if _are_slanted(labels.names) else 0)
+
+
+def _are_slanted(names: Sequence[str]) -> bool:
+    """Return whether the ticks' texts would touch each other; a panel is about 70 letters wide."""
+    return len(names) * max(map(len, names), default=0) > 60
+
+
+def _draw_panel(axes: Axes, labels: AxisLabels, panel: Panel, names: Sequence[str]) -> None:
+    """Draw a panel's lines, with its title and its axes. A line's place in ``names`` selects its style."""
+    positions = sorted({x for line in panel.lines for x in (*line.xs, *line.misses)})
     if labels.log_x:
         axes.set_xscale("log")
-        ticks = sorted({x for line in panel.lines for x in line.xs})
-        axes.set_xticks(ticks, [f"{tick:g}" for tick in ticks])
-        axes.minorticks_off()
+        axes.xaxis.set_major_locator(LogLocator(subs=(1, 3)))
+        axes.xaxis.set_major_formatter(StrMethodFormatter("{x:g}"))
+        axes.xaxis.set_minor_formatter(NullFormatter())
     if labels.log_y:
         axes.set_yscale("log")
 
-    for index, line in enumerate(panel.lines):
-        _draw_line(axes, line, index)
+    num_lines = len(panel.lines)
+    has_bands = sum(any(line.intervals) for line in panel.lines) <= _MAX_BANDS
+    for place, line in enumerate(panel.lines):
+        style = _choose_style(line, names.index(line.name))
+        if line.bars:
+            _draw_points(axes, _shift(line, labels, positions, place, num_lines), style)
+        else:
+            _draw_curve(axes, line, style, None if has_bands else (place + 0.5) / num_lines)
 
     axes.set_title(panel.title)
     axes.set_xlabel(labels.x)
     axes.set_ylabel(labels.y)
     axes.yaxis.set_tick_params(labelleft=True)  # panels that share an axis hide its numbers by default
-    if labels.whole_x:
+    if labels.whole_x and not labels.log_x:
         axes.xaxis.set_major_locator(MaxNLocator(integer=True))
     if labels.names:
-        axes.set_xticks(range(len(labels.names)), labels.names, rotation=30 if len(labels.names) > 4 else 0)
-    if any(line.name for line in panel.lines):
-        axes.legend(fontsize=8)
+        slant = {"rotation": 25, "ha": "right", "rotation_mode": "anchor"} if _are_slanted(labels.names) else {}
+        axes.set_xticks(range(len(labels.names)), labels.names, **slant)
+        axes.set_xlim(-0.5, len(labels.names) - 0.5)
+        axes.grid(visible=False, axis="x")
+    elif any(line.bars for line in panel.lines) and len(positions) <= _MAX_TICKS:
+        axes.set_xticks(positions, [f"{position:g}" for position in positions])
 
 
-def _draw_line(axes: Axes, line: Line, index: int) -> None:
-    """Draw one line: with error bars, as separate points, or as a curve with a band for its intervals.
+def _choose_style(line: Line, index: int) -> dict[str, Any]:
+    """Return the colour, the dashes and the marker of the line with this number, as matplotlib's keywords."""
+    dash = _DASHES[index // 10 % len(_DASHES)]  # matplotlib has ten default colours; after these, the dashes change
+    return {
+        "color": f"C{index % 10}",
+        "linestyle": (_MARKED_DASH if line.is_marked else dash) if line.is_joined else "none",
+        "marker": _MARKED_MARKER if line.is_marked else _MARKERS[index % len(_MARKERS)],
+    }
 
-    ``index`` is the line's number in its panel. It selects the colour, the dashes and the marker.
-    """
-    colour = f"C{index % 10}"  # matplotlib has ten default colours; after these, the dashes change
-    dash = _DASHES[index // 10 % len(_DASHES)]
-    marker = _MARKERS[index % len(_MARKERS)]
 
+def _shift(line: Line, labels: AxisLabels, positions: Sequence[float], place: int, num_lines: int) -> Line:
+    """Return a line moved sideways by its ``place`` among a panel's lines, so that no error bar hides another."""
+    scaled = [math.log(x) for x in positions if x > 0] if labels.log_x else positions
+    distance = _GROUP_WIDTH * min((high - low for low, high in itertools.pairwise(scaled)), default=1) / num_lines
+    if not labels.names and len(scaled) > 1:
+        distance = min(distance, _MAX_SHIFT * (scaled[-1] - scaled[0]))
+    offset = (place - (num_lines - 1) / 2) * distance
+
+    def move(x: float) -> float:
+        return x * math.exp(offset) if labels.log_x else x + offset
+
+    return replace(line, xs=[move(x) for x in line.xs], misses={move(x): text for x, text in line.misses.items()})
+
+
+def _list_interval_ends(line: Line) -> npt.NDArray[np.float64]:
+    """Return the lower and the upper end of each point's interval, (2, N). Without an interval, both are its value."""
     intervals = line.intervals or [None] * len(line.xs)
-    interval_ends = [interval or (y, y) for interval, y in zip(intervals, line.ys, strict=True)]
+    ends = [interval or (y, y) for interval, y in zip(intervals, line.ys, strict=True)]
+    return np.array(ends, np.float64).reshape(-1, 2).T
 
-    if line.bars:
-        style = f"{marker}{dash}" if line.is_joined else marker
-        # Rounding must not make a length negative.
-        errors_below = [max(0.0, y - low) for (low, _), y in zip(interval_ends, line.ys, strict=True)]
-        errors_above = [max(0.0, high - y) for (_, high), y in zip(interval_ends, line.ys, strict=True)]
-        axes.errorbar(
-            line.xs,
-            line.ys,
-            [errors_below, errors_above],
-            fmt=style,
-            capsize=4,
-            color=colour,
-            label=line.name,
-            markersize=5,
-        )
-        return
 
-    if not line.is_joined:
-        axes.plot(line.xs, line.ys, marker, markersize=5, color=colour, label=line.name)
-        return
+def _draw_error_bars(axes: Axes, line: Line, chosen: slice, colour: str) -> None:
+    xs = line.xs[chosen]
+    ys = np.array(line.ys[chosen])
+    errors = np.abs(_list_interval_ends(line)[:, chosen] - ys)
+    if errors.any():
+        axes.errorbar(xs, ys, errors, fmt="none", capsize=2, elinewidth=1, color=colour)
 
-    if len(line.xs) > _MAX_MARKERS:
-        marker = ""
-    axes.plot(line.xs, line.ys, dash, marker=marker, markersize=3, color=colour, label=line.name)
-    if any(low < high for low, high in interval_ends):
-        lows, highs = zip(*interval_ends, strict=True)
-        axes.fill_between(line.xs, lows, highs, color=colour, alpha=0.15, linewidth=0)
+
+def _draw_points(axes: Axes, line: Line, style: dict[str, Any]) -> None:
+    """Draw points with their error bars, and an arrowhead with its text at the top edge for each miss."""
+    # The line has a gap at each miss, because it would otherwise suggest a value there.
+    points = sorted([*zip(line.xs, line.ys, strict=True), *((x, math.nan) for x in line.misses)])
+    axes.plot([x for x, _ in points], [y for _, y in points], markersize=5, label=line.label, **style)
+    _draw_error_bars(axes, line, slice(None), style["color"])
+
+    at_top = axes.get_xaxis_transform()
+    for x, text in line.misses.items():
+        axes.plot([x], [0.98], "^", color=style["color"], markerfacecolor="none", transform=at_top)
+        axes.text(x, 0.95, text, color=style["color"], transform=at_top, rotation=90, ha="center", va="top", size=7)
+
+
+def _draw_curve(axes: Axes, line: Line, style: dict[str, Any], phase: float | None) -> None:
+    """Draw a curve with a band for its intervals, or with a few error bars if it has a ``phase``.
+
+    The phase, from 0 to 1, places the first bar between the start and the second bar. So curves take turns.
+    """
+    markevery = max(1, math.ceil(len(line.xs) / _MAX_MARKERS)) if line.is_joined else 1
+    markersize = 5 if line.is_marked or not line.is_joined else 3
+    axes.plot(line.xs, line.ys, markersize=markersize, markevery=markevery, label=line.label, **style)
+
+    lows, highs = _list_interval_ends(line)
+    if len(line.xs) == 1:
+        _draw_error_bars(axes, line, slice(None), style["color"])
+    elif phase is not None:
+        stride = max(1, len(line.xs) // _BARS_PER_CURVE)
+        _draw_error_bars(axes, line, slice(int(phase * stride), None, stride), style["color"])
+    elif (lows < highs).any():
+        axes.fill_between(line.xs, lows, highs, color=style["color"], alpha=0.2, linewidth=0)
 
 
 def draw_bars(
@@ -261,7 +350,7 @@ def draw_heat(labels: AxisLabels, panels: Sequence[HeatPanel], path: Path) -> No
         panels: The maps, from left to right.
         path: The file to write, without its suffixes .png and .svg.
     """
-    all_values = [value for panel in panels for row in panel.values for value in row if value is not None]
+    all_values = [value for panel in panels for row in panel.values for value in row if isinstance(value, float | int)]
     low = min(all_values, default=0.0)
     high = max(all_values, default=1.0)
 
@@ -275,7 +364,7 @@ def draw_heat(labels: AxisLabels, panels: Sequence[HeatPanel], path: Path) -> No
         axes_grid = figure.subplots(1, len(panels), squeeze=False)
         image = None
         for axes, panel in zip(axes_grid.flat, panels, strict=True):
-            values = [[math.nan if value is None else value for value in row] for row in panel.values]
+            values = [[value if isinstance(value, float | int) else math.nan for value in row] for row in panel.values]
             image = axes.imshow(values, aspect="auto", cmap="viridis", vmin=low, vmax=high)
             _write_cells(axes, panel, low, high)
             axes.set_title(panel.title)
@@ -344,8 +433,8 @@ def _write_cells(axes: Axes, panel: HeatPanel, low: float, high: float) -> None:
 
     for index, row in enumerate(panel.values):
         for column, value in enumerate(row):
-            if value is None:
-                axes.text(column, index, "none", ha="center", va="center", fontsize=7, color="tab:red")
+            if value is None or isinstance(value, str):
+                axes.text(column, index, value or "none", ha="center", va="center", fontsize=7, color="tab:red")
                 continue
             share = (value - low) / (high - low) if high > low else 1.0
             colour = "white" if share < _DARK_BELOW else "black"

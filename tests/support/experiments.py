@@ -44,6 +44,8 @@ def make_result(accuracies: Sequence[float], **others: Any) -> TrialResult:
         "status": "finished",
         "height": len(accuracies),
         "head": "",
+        "reason": "",
+        "network_bytes": {},
         "virtual_ms": 1000 * len(accuracies),
         "rounds": {
             "height": heights,
@@ -52,7 +54,7 @@ def make_result(accuracies: Sequence[float], **others: Any) -> TrialResult:
             "accepted": [3] * len(accuracies),
             "rejected": [{"low_score": 1}] * len(accuracies),
             "unused": [2] * len(accuracies),
-            "late": [1] * len(accuracies),
+            "lost": [1] * len(accuracies),
             "payload_bytes": [100] * len(accuracies),
             "log_bytes": [10] * len(accuracies),
         },
@@ -64,4 +66,5 @@ def make_result(accuracies: Sequence[float], **others: Any) -> TrialResult:
 
 def make_part_results(text: str, values: dict[tuple[Points, int], TrialResult]) -> PartResults:
     """The first part of an experiment, with results by points and seed."""
-    return PartResults(read_experiment("made.yaml", text).experiment.parts[0], values)
+    experiment = read_experiment("made.yaml", text).experiment
+    return PartResults(experiment.parts[0], values, experiment.seeds)

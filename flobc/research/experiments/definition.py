@@ -25,7 +25,7 @@ from flobc.text.did_you_mean import suggest
 CHARTS = ("curves", "trust", "points", "heat_map", "images")
 VARIES = ("grid", "one_at_a_time")
 MAX_SEEDS = 1_000
-_NUMBER = re.compile(r"(\d+(?:\.\d+)?) ?(?:%|[a-zA-Z/]*)")
+_NUMBER = re.compile(r"(\d+(?:\.\d+)?) ?(%|[a-zA-Z/]*)")
 _NAME = ValueType("NAME", "a name", str)
 _MEASURE = choice(*MEASURES)
 
@@ -199,7 +199,7 @@ def build_point(path: str, node: Node) -> Point:
 
 PAGE = "`flobc docs experiments`"
 _SUFFIX = ".yaml"
-_TARGET_MEASURES = ("target_round", "target_s")
+_MEASURES_OF_TARGET = ("target_round", "target_s")
 _REQUIRED_CHART_KEYS = {
     "curves": ("x",),
     "trust": (),
@@ -338,6 +338,12 @@ def _check_axis(source: SourceFile, path: str, axis: Axis) -> Axis:
 
     points = tuple(build_point(axis.key, node) for node in axis.values)
     _check_names(source, f"{path}.values", (point.name for point in points))
+
+    # Numbers with different units are no positions: 500ms would lie beyond 2s.
+    matches = (_NUMBER.fullmatch(point.name) for point in points)
+    units = {match[2] for match in matches if match and float(match[1])}
+    if len(units) > 1:
+        points = tuple(point.model_copy(update={"at": None}) for point in points)
     return axis.model_copy(update={"points": points})
 
 
@@ -358,7 +364,7 @@ def _check_leakage(source: SourceFile, path: str, part: Part) -> None:
 def _check_target(source: SourceFile, path: str, measure: str | None, part: Part) -> None:
     """Check that the part has the ``target`` or the ``baseline`` that ``measure`` needs, if it needs one."""
     sentence = f"is {measure}, which requires a target; add the key target to the part."
-    source.require(measure not in _TARGET_MEASURES or part.target is not None, path, sentence)
+    source.require(measure not in _MEASURES_OF_TARGET or part.target is not None, path, sentence)
 
     sentence = f"is {measure}, which requires a baseline; add the key baseline to the part."
     source.require(measure not in BASELINE_MEASURES or part.baseline, path, sentence)
@@ -372,6 +378,13 @@ def _check_chart(source: SourceFile, path: str, chart: Chart, part: Part) -> Non
     for key in _UNUSED_CHART_KEYS[chart.kind]:
         source.require(getattr(chart, key) is None, f"{path}.{key}", f"has no effect on {kind_text}; leave it out.")
     _check_target(source, f"{path}.measure", chart.measure, part)
+
+    is_over_time = chart.kind == "curves" and chart.x == "time"
+    source.require(chart.until is None or is_over_time, f"{path}.until", "only ends curves over time; leave it out.")
+    has_scale = chart.kind in ("curves", "points")
+    source.require(
+        chart.scale == "linear" or has_scale, f"{path}.scale", f"has no effect on {kind_text}; leave it out."
+    )
 
     shown_axes: list[str] = []
     for key in ("x", "y", "lines", "panels"):

@@ -6,9 +6,10 @@ import dataclasses
 import itertools
 import math
 import statistics
-from collections import defaultdict
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from operator import attrgetter
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
@@ -49,6 +50,13 @@ BASELINE_MEASURES = {
     "equal_work_accuracy": "trainings",
 }
 """Measures that compare with the part's baseline. Their target is this measure of the baseline with the same seed."""
+TARGET_MEASURES = ("target_round", "target_s", "rounds_to_baseline", "time_to_baseline")
+"""Measures whose value can be ``MISSED``."""
+MISSED = math.inf
+"""The rounds or the time to a target that a trial never reaches. Leaving such a trial out would flatter the mean."""
+_STALL_FACTOR = 3
+"""A chain has stalled if it has waited this many times as long as its longest round took. One more timeout can double
+a round."""
 _PERCENT = 100
 _POINTS = "points"
 _MINUTE_MS = 60_000
@@ -72,6 +80,7 @@ class TrialResult:
         memory_bytes: The peak memory of that run, if it is known.
         position: Selects an attacker's results, if the trial measures leakage.
         attack: The attack that was selected as the worst, if the trial's point has ``worst_of``.
+        has_fixed_time: Whether the trial was meant to run until its time limit.
     """
 
     record: Record
@@ -79,6 +88,27 @@ class TrialResult:
     memory_bytes: int | None = None
     position: str | None = None
     attack: str | None = None
+    has_fixed_time: bool = False
+
+    @property
+    def has_chain(self) -> bool:
+        """Whether a chain ran. Pooled training has no blocks, virtual time or traffic."""
+        return "network_bytes" in self.record
+
+    @property
+    def has_curve(self) -> bool:
+        """Whether each round's model was tested. Most kinds of pooled training test only their result."""
+        return bool(len(self.get_column("height")) == self.record["height"])
+
+    @property
+    def has_stopped(self) -> bool:
+        """Whether the chain ended before its last round or, if the time is fixed, stalled before the time was over."""
+        if not self.has_fixed_time or self.record["status"] != "time over":
+            return bool(self.record["status"] != "finished")
+
+        times_ms = [0, *self.get_column("virtual_ms")]
+        longest_round_ms = max((end - start for start, end in itertools.pairwise(times_ms)), default=0)
+        return bool(self.record["virtual_ms"] - times_ms[-1] > _STALL_FACTOR * longest_round_ms)
 
     def get_column(self, name: str) -> list[Any]:
         """Return one value per round."""
@@ -86,19 +116,19 @@ class TrialResult:
         return column
 
     def list_tests(self) -> list[RoundTest]:
-        """Return the tests of all rounds whose model was tested."""
-        heights = self.get_column("height")
-        times_ms = self.get_column("virtual_ms")
-        accuracies = self.get_column("test_accuracy")
+        """Return the tests of all rounds whose model was tested. A chain without blocks has that of its first model."""
+        heights = self.get_column("height") or [0]
+        times_ms = self.get_column("virtual_ms") or [0]
+        accuracies = self.get_column("test_accuracy") or [self.record.get("first_accuracy")]
         return [
-            RoundTest(height, virtual_ms, _PERCENT * accuracy)
+            RoundTest(height, virtual_ms, round(_PERCENT * accuracy, _DIGITS))  # or 0.57 would miss a target of 57
             for height, virtual_ms, accuracy in zip(heights, times_ms, accuracies, strict=True)
             if accuracy is not None
         ]
 
 
 Compute = Callable[[TrialResult, float | None], float | None]
-"""Gets a trial's result and its target. Returns a number, or None if the trial does not have this number."""
+"""Gets a trial's result and its target. Returns a number, ``MISSED``, or None if the trial has no such number."""
 
 
 @dataclass(frozen=True)
@@ -129,19 +159,43 @@ class Measure:
         return f"{self.title} ({self.unit})" if self.unit else self.title
 
 
-def _of_tests(choose: Callable[[list[RoundTest]], float], *, at_target: bool = False) -> Compute:
-    """Return a function that applies ``choose`` to a trial's tests. If there are no tests, the function returns None.
+def _of_tests(choose: Callable[[list[RoundTest]], float]) -> Compute:
+    """Return a function that applies ``choose`` to a trial's tests, or returns None if there are no tests."""
 
-    With ``at_target``, only tests with at least the target accuracy count.
+    def compute(trial: TrialResult, _: float | None) -> float | None:
+        tests = trial.list_tests()
+        return choose(tests) if tests else None
+
+    return compute
+
+
+def _of_curve(compute: Compute) -> Compute:
+    """Return ``compute`` for trials that have tested each round. Other trials have no value."""
+    return lambda trial, target: compute(trial, target) if trial.has_curve else None
+
+
+def _of_chain(compute: Compute) -> Compute:
+    """Return ``compute`` for trials with a chain. Other trials have no value."""
+    return lambda trial, target: compute(trial, target) if trial.has_chain else None
+
+
+def _until_target(read: Callable[[RoundTest], float], num_rounds: int = 1) -> Compute:
+    """Return a function that applies ``read`` to the first test at the target, or returns ``MISSED`` if there is none.
+
+    A test is at the target if the mean accuracy of the ``num_rounds`` tests that end with it is at least the target.
     """
 
     def compute(trial: TrialResult, target: float | None) -> float | None:
         tests = trial.list_tests()
-        if at_target:
-            tests = [test for test in tests if target is not None and test.accuracy >= target]
-        return choose(tests) if tests else None
+        if target is None or not tests:
+            return None
 
-    return compute
+        for end in range(num_rounds, len(tests) + 1):
+            if statistics.fmean(test.accuracy for test in tests[end - num_rounds : end]) >= target:
+                return read(tests[end - 1])
+        return MISSED
+
+    return _of_curve(compute)
 
 
 def _ratio(value: Callable[[TrialResult], float | None], count: Callable[[TrialResult], float]) -> Compute:
@@ -197,27 +251,18 @@ def _of_leakage(*names: str) -> Compute:
     return compute
 
 
-def _count_rounds_to_baseline(trial: TrialResult, baseline: float | None) -> float | None:
-    """Return the first round with the accuracy ``baseline``. Without one, return the last round plus 1.
+def _get_seconds(test: RoundTest) -> float:
+    return test.virtual_ms / 1000
 
-    Leaving out the seeds that never reach the baseline would make the mean look better.
+
+def _compute_attackers_weight(trial: TrialResult, _: float | None) -> float | None:
+    """Return the attackers' share of all weight that entered the model, or None without attackers or steps.
+
+    A mean over blocks would fall with each block that takes no step, so attackers who stall a chain would look weak.
     """
-    tests = trial.list_tests()
-    if baseline is None or not tests:
-        return None
-    return next((test.height for test in tests if test.accuracy >= baseline), tests[-1].height + 1)
-
-
-def _find_time_to_baseline(trial: TrialResult, baseline: float | None) -> float | None:
-    """Return the first virtual second at which the mean accuracy of the last rounds is ``baseline``, or None."""
-    tests = trial.list_tests()
-    if baseline is None:
-        return None
-
-    for end in range(LAST_ROUNDS, len(tests) + 1):
-        if statistics.fmean(test.accuracy for test in tests[end - LAST_ROUNDS : end]) >= baseline:
-            return tests[end - 1].virtual_ms / 1000
-    return None
+    attackers = _of_trainers("mean_weight", bool, sum)(trial, None)
+    total = sum(trial.record["trainers"]["mean_weight"])
+    return None if attackers is None or not total else min(_PERCENT, attackers / total)
 
 
 def _compute_gain(trial: TrialResult, baseline: float | None) -> float | None:
@@ -225,13 +270,15 @@ def _compute_gain(trial: TrialResult, baseline: float | None) -> float | None:
     return None if accuracy is None or baseline is None else accuracy - baseline
 
 
+def _list_decided(trial: TrialResult) -> list[int]:
+    """Return how many updates each block has decided."""
+    columns = (trial.get_column(name) for name in ("accepted", "rejected", "unused"))
+    return [accepted + sum(rejected.values()) + unused for accepted, rejected, unused in zip(*columns, strict=True)]
+
+
 def _list_trainings(trial: TrialResult) -> list[int]:
     """Return how many trainings each round has used or wasted."""
-    columns = (trial.get_column(name) for name in ("accepted", "rejected", "unused", "late"))
-    return [
-        accepted + sum(rejected.values()) + unused + late
-        for accepted, rejected, unused, late in zip(*columns, strict=True)
-    ]
+    return [sum(counts) for counts in zip(_list_decided(trial), trial.get_column("lost"), strict=True)]
 
 
 def _test_at_equal_work(trial: TrialResult, trainings: float | None) -> float | None:
@@ -249,7 +296,7 @@ def _test_at_equal_work(trial: TrialResult, trainings: float | None) -> float | 
 
 
 def _kilobytes_per_round(column: str) -> Compute:
-    return _per_round(lambda trial: sum(trial.get_column(column)) / 1000)
+    return _of_chain(_per_round(lambda trial: sum(trial.get_column(column)) / 1000))
 
 
 def _find_best(tests: Sequence[RoundTest]) -> RoundTest:
@@ -267,50 +314,45 @@ MEASURES: dict[str, Measure] = {
         "%",
         _of_tests(lambda tests: statistics.fmean(test.accuracy for test in tests[-LAST_ROUNDS:])),
     ),
-    "best_accuracy": Measure("best test accuracy", "%", _of_tests(lambda tests: _find_best(tests).accuracy)),
-    "best_round": Measure("round of the best", "", _of_tests(lambda tests: _find_best(tests).height)),
+    "best_accuracy": Measure("best test accuracy", "%", _of_curve(_of_tests(lambda tests: _find_best(tests).accuracy))),
+    "best_round": Measure("round of the best", "", _of_curve(_of_tests(lambda tests: _find_best(tests).height))),
     "worst_site_accuracy": Measure("accuracy at the worst honest site", "%", _of_record("worst_site", _PERCENT)),
     "accuracy_gain": Measure("above the baseline", _POINTS, _compute_gain),
     "equal_work_accuracy": Measure("test accuracy after as many trainings as the baseline", "%", _test_at_equal_work),
     "trainings": Measure("trainings in all", "", lambda trial, _: sum(_list_trainings(trial)) or None),
-    "rounds_to_baseline": Measure("rounds to the baseline's final accuracy", "", _count_rounds_to_baseline),
-    "time_to_baseline": Measure("virtual time to the baseline's settled accuracy", "s", _find_time_to_baseline),
-    "target_round": Measure("first round at the target", "", _of_tests(lambda tests: tests[0].height, at_target=True)),
-    "target_s": Measure(
-        "virtual time to the target", "s", _of_tests(lambda tests: tests[0].virtual_ms / 1000, at_target=True)
+    "rounds_to_baseline": Measure("rounds to the baseline's final accuracy", "", _until_target(attrgetter("height"))),
+    "time_to_baseline": Measure(
+        "virtual time to the baseline's settled accuracy", "s", _of_chain(_until_target(_get_seconds, LAST_ROUNDS))
     ),
-    "virtual_s": Measure("virtual time in all", "s", lambda trial, _: float(trial.record["virtual_ms"]) / 1000),
+    "target_round": Measure("first round at the target", "", _until_target(attrgetter("height"))),
+    "target_s": Measure("virtual time to the target", "s", _of_chain(_until_target(_get_seconds))),
+    "virtual_s": Measure("virtual time in all", "s", _of_chain(lambda trial, _: trial.record["virtual_ms"] / 1000)),
     "rounds_per_minute": Measure(
         "rounds a virtual minute",
         "1/min",
         _ratio(lambda trial: _MINUTE_MS * trial.record["height"], lambda trial: trial.record["virtual_ms"]),
     ),
-    "height": Measure("blocks", "", _of_record("height")),
-    "accepted": Measure("updates accepted a round", "", _per_round(lambda trial: sum(trial.get_column("accepted")))),
+    "height": Measure("blocks", "", _of_chain(_of_record("height"))),
+    "accepted": Measure(
+        "updates accepted a round", "", _of_chain(_per_round(lambda trial: sum(trial.get_column("accepted"))))
+    ),
     "rejected_share": Measure(
         "updates rejected",
         "%",
-        _ratio(
-            lambda trial: _PERCENT * _count_rejected(trial),
-            lambda trial: _count_rejected(trial) + sum(trial.get_column("accepted")),
-        ),
+        _ratio(lambda trial: _PERCENT * _count_rejected(trial), lambda trial: sum(_list_decided(trial))),
     ),
     "payload_kb": Measure("payload a round", "kB", _kilobytes_per_round("payload_bytes")),
-    "bits_per_parameter": Measure("bits a parameter, round and trainer", "", _of_record("bits_per_parameter")),
+    "bits_per_parameter": Measure("bits a parameter in one update and one step", "", _of_record("bits_per_parameter")),
     "log_kb": Measure("log a round", "kB", _kilobytes_per_round("log_bytes")),
     "backdoor_success": Measure("backdoor success", "%", _of_record("backdoor", _PERCENT)),
     "attackers_trust": Measure("attackers' share of trust", "%", _of_trainers("trust_share", bool, sum)),
-    "attackers_weight": Measure("attackers' weight in a block", "%", _of_trainers("mean_weight", bool, sum)),
+    "attackers_weight": Measure("attackers' share of the steps' weight", "%", _compute_attackers_weight),
     "highest_trust": Measure("highest trust share", "%", _of_trainers("trust_share", lambda _: True, max)),
     "lowest_trust": Measure("lowest trust share", "%", _of_trainers("trust_share", lambda _: True, min)),
     "lowest_honest_trust": Measure(
         "lowest trust share of an honest trainer", "%", _of_trainers("trust_share", lambda name: not name, min)
     ),
-    "stopped": Measure(
-        "chains that did not reach the last round",
-        "%",
-        lambda trial, _: _PERCENT * float(trial.record["status"] != "finished"),
-    ),
+    "stopped": Measure("chains that stopped early", "%", _of_chain(lambda trial, _: _PERCENT * trial.has_stopped)),
     "warned": Measure("runs that end with a notice", "%", _of_record("warned", _PERCENT)),
     "mistake_found": Measure("runs in which the mistaken site stands out", "%", _of_record("mistake_found", _PERCENT)),
     "healthy_named": Measure("runs in which a healthy site stands out", "%", _of_record("healthy_named", _PERCENT)),
@@ -344,21 +386,23 @@ _ROUND_NAMES = (
     "max_staleness",
     "awake",
     "late",
+    "lost",
+    "trainer_bytes",
 )
 _TRAINER_NAMES = ("examples", "training_ms", "trust_share", "mean_weight", "accepted", "rejected", "late", "attack")
 
 
 class TrustRecorder(Observer):
-    """Records each trainer's trust after each round."""
+    """Records each trainer's share of all trust after each round. It is 0 while the trainer is no member."""
 
-    def __init__(self) -> None:
-        self.shares: dict[int, list[float]] = defaultdict(list)
+    def __init__(self, num_trainers: int) -> None:
+        self.shares: list[list[float]] = [[] for _ in range(num_trainers if num_trainers <= MAX_FOLLOWED else 0)]
 
     def on_round(self, report: RoundReport) -> None:
         """Record a round."""
-        # Records list trust only if there are few trainers, so that of further trainers need not be kept.
-        for index, trainer in list(report.trainers.items())[: MAX_FOLLOWED + 1]:
-            self.shares[index].append(round(trainer.trust_share, _DIGITS))
+        for index, shares in enumerate(self.shares):
+            trainer = report.trainers.get(index)
+            shares.append(0.0 if trainer is None else round(trainer.trust_share, _DIGITS))
 
 
 LEAKAGE_MEASURES = ("found", "guessed", "advantage")
@@ -402,7 +446,7 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
 
     The chain is kept in ``directory``, or else in memory.
     """
-    recorder = TrustRecorder()
+    recorder = TrustRecorder(simulation.settings.trainers)
     result, stop_reason = run_trial(simulation, task, directory=directory, observer=recorder)
     result.verify(full=False)
 
@@ -421,7 +465,6 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
 
     return {
         **_describe_chain(result, recorder),
-        "trainer_bytes": traffic.sent_bytes + traffic.received_bytes,
         "bits_per_parameter": traffic.bits_per_parameter,
         "status": status,
         "reason": stop_reason,
@@ -465,7 +508,12 @@ def _describe_chain(result: RunResult, recorder: TrustRecorder) -> Record:
     """Return the entries of a trial's record that describe the chain: its head, and columns on rounds and trainers."""
     rounds = list_rounds(result)
     trainers = result.trainers
-    lists_trust = len(trainers) <= MAX_FOLLOWED
+    first_test = result.tests.get(0)
+
+    lost_by_height = Counter(update.height for update in result.undecided_updates if update.reason != "open")
+    for row in rounds:
+        row["lost"] = lost_by_height[row["height"]]
+        row["trainer_bytes"] = result.trainer_bytes[row["height"]] / len(trainers)
 
     return {
         "version": __version__,
@@ -476,7 +524,8 @@ def _describe_chain(result: RunResult, recorder: TrustRecorder) -> Record:
         "deviations": result.deviations,
         "rounds": {name: [_get_rounded_value(row, name) for row in rounds] for name in _ROUND_NAMES},
         "trainers": {name: [_get_rounded_value(row, name) for row in trainers] for name in _TRAINER_NAMES},
-        "trust": [shares for _, shares in sorted(recorder.shares.items())] if lists_trust else [],
+        "trust": recorder.shares,
+        "first_accuracy": None if first_test is None else first_test.accuracy,
     }
 
 

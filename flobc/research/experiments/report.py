@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +11,7 @@ from flobc.report.confidence_intervals import INTERVALS, get_interval
 from flobc.report.plots import AxisLabels, Gallery, HeatPanel, Line, Panel, draw_heat, draw_images, draw_lines
 from flobc.report.writer import build_json, write_files
 from flobc.research.experiments.definition import Chart, Experiment
-from flobc.research.experiments.measures import MEASURES, TrialResult
+from flobc.research.experiments.measures import MEASURES, TARGET_MEASURES, TrialResult
 from flobc.research.experiments.privacy_attacks.evaluation import ORIGINAL, SAMPLE
 from flobc.research.experiments.privacy_attacks.image_serialization import Pictures, decode_pictures
 from flobc.research.experiments.statistics import (
@@ -31,7 +31,7 @@ from flobc.version import __version__
 _ACCURACY = "test accuracy (%)"
 _TRUST = "share of all trust (%)"
 _ROUND = "round"
-_CURVE_LABELS = {"round": _ROUND, "time": "virtual time (s)", "bytes": "sent and received by one trainer (MB)"}
+_CURVE_LABELS = {"round": _ROUND, "time": "virtual time (s)", "bytes": "sent and received per trainer (MB)"}
 
 
 def draw_chart(chart: Chart, part_results: PartResults, path: Path) -> bool:
@@ -125,34 +125,46 @@ def _build_curves(chart: Chart, part_results: PartResults, selection: dict[str, 
         else:
             curve = build_round_curve(results)
 
-        if curve.xs:
+        # A curve ends with the seed that stops first, so the legend says why it is short or absent.
+        num_stopped = sum(result.has_stopped for result in results)
+        if num_stopped:
+            yield replace(_build_line(name, curve), remark=f"{num_stopped} of {len(results)} stopped")
+        elif curve.xs:
             yield _build_line(name, curve)
 
 
 def _build_trust(_: Chart, part_results: PartResults, selection: dict[str, str]) -> Iterator[Line]:
-    curves = build_trust_curves(_list_results(part_results, selection))
-    for trainer, curve in enumerate(curves):
-        yield _build_line(f"trainer {trainer}", curve)
+    """Yield a line for each trainer. A trainer that attacks with any seed is marked, and named with its attack."""
+    results = _list_results(part_results, selection)
+    for trainer, curve in enumerate(build_trust_curves(results)):
+        attacks = sorted({result.record["trainers"]["attack"][trainer] for result in results} - {"", None})
+        yield replace(_build_line(f"trainer {trainer}", curve), is_marked=bool(attacks), remark=", ".join(attacks))
 
 
 def _build_points(chart: Chart, part_results: PartResults, selection: dict[str, str]) -> Iterator[Line]:
     """Yield a line with error bars for each point of the axis ``chart.lines``: the measure along the axis ``chart.x``.
 
-    If that axis is not numeric, its points are placed at 0, 1, 2 and so on.
+    If that axis is not numeric, its points are placed at 0, 1, 2 and so on, and are not joined. A point at which
+    a seed misses its target has no mean, and shows the number of misses instead.
     """
     axis = part_results.part.get_axis(str(chart.x))
     for name, line_selection in _vary_axis(chart.lines, part_results, selection):
         xs = []
         estimates = []
+        misses = {}
         for index, point in enumerate(axis.points):
+            x = float(point.at if axis.is_numeric and point.at is not None else index)
             selected_points = part_results.select_points({**line_selection, axis.name: point.name})
-            estimate = part_results.estimate(selected_points, str(chart.measure))
-            if estimate is not None:
-                xs.append(float(point.at if axis.is_numeric and point.at is not None else index))
-                estimates.append(estimate)
+            sample = part_results.get_sample(selected_points, str(chart.measure))
+            if sample.estimate is not None:
+                xs.append(x)
+                estimates.append(sample.estimate)
+            elif sample.num_missed:
+                misses[x] = f"{sample.num_missed} of {len(sample.values)} miss"
 
-        if estimates:
-            yield _build_line(name, Curve(tuple(xs), tuple(estimates)), bars=True)
+        if estimates or misses:
+            line = _build_line(name, Curve(tuple(xs), tuple(estimates)), bars=True)
+            yield replace(line, is_joined=axis.is_numeric, misses=misses)
 
 
 def _build_line(name: str, curve: Curve, *, bars: bool = False) -> Line:
@@ -168,10 +180,12 @@ def _draw_heat_map(chart: Chart, part_results: PartResults, path: Path) -> bool:
     column_names = tuple(point.name for point in column_axis.points)
     row_names = tuple(point.name for point in row_axis.points)
 
-    def get_mean(selection: dict[str, str], row: str, column: str) -> float | None:
+    def get_mean(selection: dict[str, str], row: str, column: str) -> float | str | None:
         points = part_results.select_points({**selection, column_axis.name: column, row_axis.name: row})
-        estimate = part_results.estimate(points, str(chart.measure))
-        return None if estimate is None else estimate.mean
+        sample = part_results.get_sample(points, str(chart.measure))
+        if sample.num_missed:
+            return f"{sample.num_missed} of {len(sample.values)}\nmiss"
+        return None if sample.estimate is None else sample.estimate.mean
 
     panels = []
     for title, selection in _vary_axis(chart.panels, part_results, chart.only):
@@ -231,9 +245,12 @@ def write_report(
     point_titles = ["part", "point", "seeds", "unfinished"]
     for measure in measures:
         point_titles += [measure, f"{measure}_low", f"{measure}_high", f"{measure}_seeds"]
+        if measure in TARGET_MEASURES:
+            point_titles.append(f"{measure}_missed")
 
     trial_rows = [row for part in all_results for row in _iterate_trials(part)]
-    trial_titles = ["part", "point", "seed", "status", "height", "head", *measures]
+    trial_titles = ["part", "point", "seed", "status", "height", "head"]
+    trial_titles += [measure for measure in measures if measure not in trial_titles]
 
     pictures = list(_draw_all(directory, all_results))
     texts = {
@@ -258,13 +275,17 @@ def _iterate_rows(part_results: PartResults) -> Iterator[dict[str, Any]]:
     for points in _list_points(part_results):
         results = part_results.get_seeds(points)
         row: dict[str, Any] = {"part": part_results.part.name, "point": "/".join(points), "seeds": len(results)}
-        row["unfinished"] = sum(result.record["status"] != "finished" for result in results.values())
+        row["unfinished"] = sum(result.has_stopped for result in results.values())
 
         for name in part_results.part.measures:
             if MEASURES[name].timed:
                 continue
-            estimate = part_results.estimate(points, name)
-            row[f"{name}_seeds"] = len(part_results.get_values(points, name))
+            sample = part_results.get_sample(points, name)
+            row[f"{name}_seeds"] = len(sample.values)
+            if name in TARGET_MEASURES:
+                row[f"{name}_missed"] = sample.num_missed
+
+            estimate = sample.estimate
             if estimate is not None:
                 row[name] = round(estimate.mean, 6)
                 for end, value in (("low", estimate.low), ("high", estimate.high)):
@@ -366,14 +387,10 @@ def _build_part(part_results: PartResults) -> list[str]:
 
     if part.baseline:
         lines += ["", f"The baseline is {', '.join(part.baseline.values())}, with the same seed."]
-    if "rounds_to_baseline" in part.measures:
-        lines.append("A run that never reaches it counts with its last round plus 1.")
     if part.target is not None:
         lines += ["", f"The target is a test accuracy of {part.target:g} %."]
 
-    if not part.fixed_time:
-        lines += _build_stopped_chains(part_results)
-    return lines + _build_deviations(part_results)
+    return lines + _build_stopped_chains(part_results) + _build_deviations(part_results)
 
 
 def _build_results_table(part_results: PartResults) -> list[str]:
@@ -402,12 +419,12 @@ def _build_stopped_chains(part_results: PartResults) -> list[str]:
     list_items = []
     for points in _list_points(part_results):
         for seed, result in part_results.get_seeds(points).items():
-            if result.record["status"] != "finished":
+            if result.has_stopped:
                 list_items.append(f"- {'/'.join(points)}, seed {seed}: {result.record['reason']}")
     if not list_items:
         return []
 
-    lines = ["", "Chains that did not reach their last round:", "", *list_items[:_MAX_FAILURES]]
+    lines = ["", "Chains that stopped early:", "", *list_items[:_MAX_FAILURES]]
     if len(list_items) > _MAX_FAILURES:
         lines.append(f"- and {len(list_items) - _MAX_FAILURES} more")
     return lines
@@ -435,12 +452,10 @@ def _build_deviations(part_results: PartResults) -> list[str]:
 
 def _format_estimate(part_results: PartResults, points: Points, measure: str, num_seeds: int) -> str:
     """Return a table cell with a measure's estimate. If not all seeds have a value, the cell says how many do."""
-    estimate = part_results.estimate(points, measure)
-    if estimate is None:
+    sample = part_results.get_sample(points, measure)
+    if not sample.values:
         return "-"
-
-    measured = len(part_results.get_values(points, measure))
-    return f"{estimate} ({measured} of {num_seeds})" if measured < num_seeds else str(estimate)
+    return f"{sample.show()} ({len(sample.values)} of {num_seeds})" if len(sample.values) < num_seeds else sample.show()
 
 
 def _build_failures(failures: Sequence[Failure]) -> list[str]:

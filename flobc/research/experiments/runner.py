@@ -145,7 +145,7 @@ def report(
     """Check the experiment's claims, write the report about every trial that has a result, and return its summary."""
     experiment = experiment_file.experiment
     results, seconds_by_digest = _load_results(trials, store)
-    all_results = group_by_part(experiment, results)
+    all_results = group_by_part(experiment, options.overrides, results)
 
     parts = {part.part.name: part for part in all_results}
     verdicts = [check_claim(claim, parts[claim.part]) for claim in experiment.answer + experiment.paper]

@@ -3,13 +3,24 @@
 from __future__ import annotations
 
 import bisect
+import math
+import statistics
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from flobc.report.confidence_intervals import PERCENT, Estimate, estimate_mean, get_interval, show_digits
+from flobc.report.confidence_intervals import (
+    PERCENT,
+    UNBOUNDED,
+    Estimate,
+    Range,
+    estimate_mean,
+    get_interval,
+    show_digits,
+)
 from flobc.research.experiments.definition import Claim, Experiment, Part
-from flobc.research.experiments.measures import BASELINE_MEASURES, MEASURES, RoundTest, TrialResult
+from flobc.research.experiments.measures import BASELINE_MEASURES, MEASURES, MISSED, RoundTest, TrialResult
+from flobc.research.experiments.trials import Overrides, count_seeds
 
 Points = tuple[str, ...]
 """One point of each axis, in the order of the axes."""
@@ -18,16 +29,57 @@ _TIME_CURVE_STEPS = 200
 
 
 @dataclass(frozen=True)
+class Sample:
+    """One value for each seed that has one, and the range of possible values.
+
+    A trial that misses its target has ``MISSED``, which is infinite. So the difference of two trials is infinite if
+    one of them misses, and NaN if both do.
+    """
+
+    values: Sequence[float]
+    possible: Range = UNBOUNDED
+
+    @property
+    def finite(self) -> list[float]:
+        """The values of the seeds without a miss."""
+        return [value for value in self.values if math.isfinite(value)]
+
+    @property
+    def num_missed(self) -> int:
+        """The number of seeds with a miss."""
+        return len(self.values) - len(self.finite)
+
+    @property
+    def estimate(self) -> Estimate | None:
+        """The mean with its interval, or None if there are no values, or if a seed has a miss."""
+        return estimate_mean(self.values, self.possible) if self.values and not self.num_missed else None
+
+    def show(self, unit: str = "") -> str:
+        """Return the estimate and its unit, or else the number of misses and the mean of the other seeds."""
+        if not self.num_missed:
+            return f"{self.estimate}{unit}"
+
+        misses = f"a miss in {self.num_missed} of {len(self.values)} seeds"
+        return f"{misses} (others: {show_digits(statistics.fmean(self.finite))}{unit})" if self.finite else misses
+
+
+@dataclass(frozen=True)
 class PartResults:
-    """A part of an experiment with the results of its trials, by points and seed."""
+    """A part of an experiment with the results of its trials, by points and seed.
+
+    ``num_seeds`` is the number of seeds that each point has when all trials have a result.
+    """
 
     part: Part
     results: Mapping[tuple[Points, int], TrialResult]
+    num_seeds: int
 
     def get_seeds(self, points: Points) -> dict[int, TrialResult]:
         """Return the results of the trial at ``points``, by seed."""
         return {
-            seed: result for (result_points, seed), result in sorted(self.results.items()) if result_points == points
+            seed: replace(result, has_fixed_time=self.part.fixed_time)
+            for (result_points, seed), result in sorted(self.results.items())
+            if result_points == points
         }
 
     def get_values(self, points: Points, measure: str) -> dict[int, float]:
@@ -42,10 +94,9 @@ class PartResults:
         values = {seed: MEASURES[measure].compute(result, targets.get(seed)) for seed, result in results.items()}
         return {seed: value for seed, value in values.items() if value is not None}
 
-    def estimate(self, points: Points, measure: str) -> Estimate | None:
-        """Return the mean of a measure over all seeds at ``points``, or None if no trial has this measure."""
-        values = list(self.get_values(points, measure).values())
-        return estimate_mean(values, MEASURES[measure].possible) if values else None
+    def get_sample(self, points: Points, measure: str) -> Sample:
+        """Return a measure's values at ``points``, for all seeds that have one."""
+        return Sample(list(self.get_values(points, measure).values()), MEASURES[measure].possible)
 
     def select_points(self, chosen: Mapping[str, str]) -> Points:
         """Return one point for every axis: the selected point, or the axis's first point if none is selected."""
@@ -73,14 +124,16 @@ def _measure_harm(result: TrialResult) -> float:
     return -accuracy
 
 
-def group_by_part(experiment: Experiment, results: Mapping[tuple[str, Points, int], TrialResult]) -> list[PartResults]:
+def group_by_part(
+    experiment: Experiment, overrides: Overrides, results: Mapping[tuple[str, Points, int], TrialResult]
+) -> list[PartResults]:
     """Return each part of an experiment with the results of its trials."""
     all_results = []
     for part in experiment.parts:
         results_of_part = {
             (points, seed): result for (name, points, seed), result in results.items() if name == part.name
         }
-        all_results.append(PartResults(part, results_of_part))
+        all_results.append(PartResults(part, results_of_part, count_seeds(experiment, part, overrides)))
     return all_results
 
 
@@ -104,9 +157,14 @@ def build_round_curve(results: Sequence[TrialResult]) -> Curve:
 
 
 def build_bytes_curve(results: Sequence[TrialResult]) -> Curve:
-    """Return the test accuracy in percent by the megabytes that one trainer has sent and received."""
-    curve = build_round_curve([result for result in results if "trainer_bytes" in result.record])
-    return replace(curve, xs=tuple(height * results[0].record["trainer_bytes"] / 1e6 for height in curve.xs))
+    """Return the test accuracy in percent by the megabytes that a trainer has sent and received, in the mean."""
+    if not all(result.has_chain and result.record["height"] for result in results):
+        return Curve((), ())
+
+    curve = build_round_curve(results)
+    columns = [result.get_column("trainer_bytes") for result in results]
+    megabytes = [statistics.fmean(column[int(height) - 1] for column in columns) / 1e6 for height in curve.xs]
+    return replace(curve, xs=tuple(megabytes))
 
 
 def build_time_curve(results: Sequence[TrialResult], until_s: float | None) -> Curve:
@@ -115,7 +173,7 @@ def build_time_curve(results: Sequence[TrialResult], until_s: float | None) -> C
     The mean at a time covers the newest model of each seed.
     """
     tests_by_seed = [result.list_tests() for result in results]
-    if not tests_by_seed or not all(tests_by_seed):
+    if not tests_by_seed or not all(tests_by_seed) or not all(result.has_chain for result in results):
         return Curve((), ())
 
     # The curve covers the time in which every seed has a model and still runs.
@@ -156,7 +214,7 @@ def build_trust_curves(results: Sequence[TrialResult]) -> list[Curve]:
 
 
 Outcome = Literal["met", "not met", "tie", "open"]
-"""``tie``: the confidence interval allows both answers. ``open``: trials are missing, or one seed gives no interval."""
+"""``tie``: the confidence interval allows both answers. ``open``: values are missing, or one seed gives no interval."""
 _PRECEDENCE: tuple[Outcome, ...] = ("not met", "open", "tie", "met")
 """A claim about several points has the first of these outcomes that any of them has."""
 
@@ -181,72 +239,92 @@ def check_claim(claim: Claim, part_results: PartResults) -> Verdict:
     A claim either bounds a measure, or says which point has its highest or lowest value. The outcome is ``open`` if
     values are missing, unless the existing values already refute the claim.
     """
-    estimates = {name: _estimate(claim, part_results, name) for name in _list_claimed_points(claim, part_results)}
-    known_estimates = {name: estimate for name, estimate in estimates.items() if estimate is not None}
+    samples = {name: _get_sample(claim, part_results, name) for name in _list_claimed_points(claim, part_results)}
+    known_samples = {name: sample for name, sample in samples.items() if sample.values}
     claimed_best = claim.highest if claim.highest is not None else claim.lowest
-    if not known_estimates or (claimed_best is not None and claimed_best not in known_estimates):
+    if not known_samples or (claimed_best is not None and claimed_best not in known_samples):
         return Verdict(claim, "open", "not measured yet")
 
     if claimed_best is None:
-        outcomes, explanation = _check_bound(claim, known_estimates)
+        outcomes, explanation = _check_bound(claim, known_samples)
     else:
-        outcomes, explanation = _check_best(claim, part_results, claimed_best, known_estimates)
+        outcomes, explanation = _check_best(claim, part_results, claimed_best, known_samples)
 
     if "open" in outcomes:
         explanation += "; one seed gives no interval"
-    num_missing = len(estimates) - len(known_estimates)
+    num_missing = len(samples) - len(known_samples)
     if num_missing:
         outcomes.append("open")
-        explanation += f"; {num_missing} of {len(estimates)} points have no value"
+        explanation += f"; {num_missing} of {len(samples)} points have no value"
+
+    # The seeds without a value are often those that went wrong, so the others alone show nothing.
+    fewest_seeds = min(len(sample.values) for sample in known_samples.values())
+    if fewest_seeds < part_results.num_seeds:
+        outcomes.append("open")
+        explanation += f"; only {fewest_seeds} of {part_results.num_seeds} seeds have a value"
 
     return Verdict(claim, min(outcomes, key=_PRECEDENCE.index, default="open"), explanation)
 
 
-def _judge(estimate: Estimate | None, holds: Callable[[float], bool]) -> Outcome:
-    """Judge a condition at both ends of an estimate's confidence interval.
+def _judge(sample: Sample, holds: Callable[[float], bool]) -> Outcome:
+    """Judge a condition at both ends of a sample's confidence interval.
 
     Return ``met`` if it holds at both, ``tie`` at one, ``not met`` at neither, and ``open`` if there is no interval.
     """
-    interval = None if estimate is None else get_interval(estimate)
-    if interval is None:
+    if len(sample.values) < 2:
         return "open"
+
+    interval = None if sample.estimate is None else get_interval(sample.estimate)
+    if interval is None:
+        return _judge_with_misses(sample, holds)
     if all(map(holds, interval)):
         return "met"
     return "tie" if any(map(holds, interval)) else "not met"
 
 
-def _check_bound(claim: Claim, estimates: dict[str, Estimate]) -> tuple[list[Outcome], str]:
-    """Compare each point's estimate with the claim's ``at_most`` or ``at_least``.
+def _judge_with_misses(sample: Sample, holds: Callable[[float], bool]) -> Outcome:
+    """Judge a condition on a sample that has no mean, because some seeds have missed their target.
+
+    Misses refute the condition if they all speak against it. They prove it only if every other seed satisfies it too.
+    """
+    infinities = [value for value in sample.values if math.isinf(value)]
+    if infinities and not any(map(holds, infinities)):
+        return "not met"
+    return "met" if all(map(holds, sample.values)) else "tie"  # no condition holds for NaN, where both sides miss
+
+
+def _check_bound(claim: Claim, samples: dict[str, Sample]) -> tuple[list[Outcome], str]:
+    """Compare each point's sample with the claim's ``at_most`` or ``at_least``.
 
     Returns:
         The outcome at each point, and an explanation that names the worst point.
     """
     is_upper = claim.at_most is not None
     bound = (claim.at_most if is_upper else claim.at_least) or 0.0
+    sign = 1 if is_upper else -1
 
-    def is_within_bound(value: float) -> bool:
-        if is_upper:
-            return value <= bound
-        return value >= bound
+    def rank(name: str) -> tuple[int, float]:
+        """Order points by their misses that speak against the claim, and then by their means."""
+        sample = samples[name]
+        return sample.values.count(sign * MISSED), sign * statistics.fmean(sample.finite or [-sign * MISSED])
 
-    outcomes = {name: _judge(estimate, is_within_bound) for name, estimate in estimates.items()}
+    outcomes = {name: _judge(sample, lambda value: sign * value <= sign * bound) for name, sample in samples.items()}
 
-    choose = max if is_upper else min
-    worst_point = choose(estimates, key=lambda name: estimates[name].mean)
-    explanation = f"{estimates[worst_point]}{_get_unit(claim)}"
+    worst_point = max(samples, key=rank)
+    explanation = samples[worst_point].show(_get_unit(claim))
     if worst_point:  # a claim without the key ``over`` has one point, which has no name
-        explanation += f" at {worst_point}, the worst of {len(estimates)}"
+        explanation += f" at {worst_point}, the worst of {len(samples)}"
     explanation += f"; claimed at {'most' if is_upper else 'least'} {bound:g}"
 
     for outcome in ("not met", "tie"):
-        names = [name for name in estimates if outcomes[name] == outcome]
+        names = [name for name in samples if outcomes[name] == outcome]
         if set(names) - {worst_point}:  # the worst point is named above already
             explanation += f"; {outcome} at {', '.join(names)}"
     return list(outcomes.values()), explanation
 
 
 def _check_best(
-    claim: Claim, part_results: PartResults, claimed_best: str, estimates: dict[str, Estimate]
+    claim: Claim, part_results: PartResults, claimed_best: str, samples: dict[str, Sample]
 ) -> tuple[list[Outcome], str]:
     """Check that the point ``claimed_best`` has a higher or lower value than each other point, seed by seed.
 
@@ -256,23 +334,29 @@ def _check_best(
     sign = 1 if claim.highest is not None else -1
     values_by_point = {
         name: part_results.get_values(part_results.select_points({**claim.of, str(claim.over): name}), claim.measure)
-        for name in estimates
+        for name in samples
     }
 
     outcomes: dict[str, Outcome] = {}
-    for name in estimates:
+    for name in samples:
         if name == claimed_best:
             continue
-        gap = _subtract(values_by_point[claimed_best], values_by_point[name])
-        is_always_equal = gap == Estimate(mean=0, low=0, high=0)
-        outcomes[name] = "tie" if is_always_equal else _judge(gap, lambda value: sign * value > 0)
+        gaps = _subtract(values_by_point[claimed_best], values_by_point[name])
+        is_always_equal = len(gaps.values) > 1 and not any(gaps.values)
+        outcomes[name] = "tie" if is_always_equal else _judge(gaps, lambda value: sign * value > 0)
 
-    explanation = f"{claimed_best} has {estimates[claimed_best]}{_get_unit(claim)}"
+    explanation = f"{claimed_best} has {samples[claimed_best].show(_get_unit(claim))}"
     for outcome, verb in (("not met", "is behind"), ("tie", "ties with"), ("met", "is ahead of")):
-        names = [f"{name} ({show_digits(estimates[name].mean)})" for name in outcomes if outcomes[name] == outcome]
+        names = [f"{name} ({_show_briefly(samples[name])})" for name in outcomes if outcomes[name] == outcome]
         if names:
             explanation += f"; it {verb} {', '.join(names)}"
     return list(outcomes.values()), explanation
+
+
+def _show_briefly(sample: Sample) -> str:
+    if sample.estimate is None:
+        return f"{sample.num_missed} of {len(sample.values)} miss"
+    return show_digits(sample.estimate.mean)
 
 
 def _list_claimed_points(claim: Claim, part_results: PartResults) -> list[str]:
@@ -282,25 +366,24 @@ def _list_claimed_points(claim: Claim, part_results: PartResults) -> list[str]:
     return [point.name for point in part_results.part.get_axis(claim.over).points if point.name != left_out]
 
 
-def _estimate(claim: Claim, part_results: PartResults, name: str) -> Estimate | None:
-    """Return the mean over all seeds of the value that a claim checks at the point ``name`` of its axis ``over``.
+def _get_sample(claim: Claim, part_results: PartResults, name: str) -> Sample:
+    """Return the values that a claim checks at the point ``name`` of its axis ``over``.
 
-    With the key ``less``, this value is a difference between two points. Return None if no seed has it.
+    With the key ``less``, each value is a difference between two points.
     """
     over_selection = {} if claim.over is None else {claim.over: name}
-    values = part_results.get_values(part_results.select_points({**claim.of, **over_selection}), claim.measure)
+    points = part_results.select_points({**claim.of, **over_selection})
     if claim.less is None:
-        return estimate_mean(list(values.values()), MEASURES[claim.measure].possible) if values else None
+        return part_results.get_sample(points, claim.measure)
 
-    subtracted_values = part_results.get_values(
-        part_results.select_points({**over_selection, **claim.less}), claim.measure
+    subtracted_points = part_results.select_points({**over_selection, **claim.less})
+    return _subtract(
+        part_results.get_values(points, claim.measure), part_results.get_values(subtracted_points, claim.measure)
     )
-    return _subtract(values, subtracted_values)
 
 
-def _subtract(values: Mapping[int, float], others: Mapping[int, float]) -> Estimate | None:
-    gaps = [value - others[seed] for seed, value in values.items() if seed in others]
-    return estimate_mean(gaps) if gaps else None
+def _subtract(values: Mapping[int, float], others: Mapping[int, float]) -> Sample:
+    return Sample([value - others[seed] for seed, value in values.items() if seed in others])
 
 
 def _get_unit(claim: Claim) -> str:

@@ -34,7 +34,7 @@ from flobc.research.simulation.scenario_loader import SimulationSpec, check_simu
 from flobc.text.formatting import show_count
 from flobc.version import __version__
 
-FORMAT = 5
+FORMAT = 6
 """Increase this when the content of records changes, so that older records are not reused."""
 _QUICK_ROUNDS = 3
 _MACHINE_SETTINGS = ("data_directory", "workers", "device")

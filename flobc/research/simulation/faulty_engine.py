@@ -64,6 +64,8 @@ class FaultyEngine(SimulationEngine):
         settings = simulation.settings
         scenario = simulation.scenario
         self.network = Network(scenario.network, settings.seed, list_cuts(scenario, settings))
+        self.trainer_bytes: dict[int, int] = {}
+        """The bytes that all trainers together had sent and received when a block was certified, by its height."""
 
         self._joiners = list_joiners(scenario, settings)
         self._agreed_validators = set(range(settings.validators)) - list_joiners(scenario, settings, "validator")
@@ -315,6 +317,7 @@ class FaultyEngine(SimulationEngine):
             validator.take_record(at_ms, offset, record)
 
     def _on_commit(self, state: ChainState) -> None:
+        self.trainer_bytes[state.height] = sum(self.network.bytes.get(f"trainer {way}", 0) for way in ("up", "down"))
         super()._on_commit(state)
         if self._removed_trainers or self._changes_validators:
             self._approve()  # validators that were down, or whose approval came at a bad moment, approve now

@@ -106,6 +106,7 @@ class RunResult:
         scenario: The YAML of the run's scenario, or None if it has none.
         virtual_ms: The time on the run's clock at its end. It starts again if a run is resumed.
         network_bytes: The bytes that a scenario's network has carried, by kind.
+        trainer_bytes: How many of them all trainers together had sent and received until each block, by its height.
         undecided_updates: ``undecided`` as objects.
         deviations: Sentences on where the run differs from what its settings suggest, such as lost updates. ``run``
             also logs them as warnings.
@@ -131,6 +132,7 @@ class RunResult:
     scenario: str | None = None
     virtual_ms: int = 0
     network_bytes: Mapping[str, int] = field(default_factory=dict)
+    trainer_bytes: Mapping[int, int] = field(default_factory=dict)
     undecided_updates: Sequence[UndecidedUpdate] = ()
     deviations: Sequence[str] = ()
 

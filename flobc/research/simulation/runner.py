@@ -404,6 +404,7 @@ def _build_result(
         scenario=request.scenario_text,
         virtual_ms=engine.clock.now_ms,
         network_bytes=dict(sorted(network_bytes.items())),
+        trainer_bytes=engine.trainer_bytes if isinstance(engine, FaultyEngine) else {},
         undecided_updates=engine.collector.list_undecided(),
     )
     deviations = list_deviations(result, request.scenario, engine.adversary.seen)

@@ -14,7 +14,7 @@ from flobc.node.seeds import derive_seed
 from flobc.preparation.data_shards import build_shards
 from flobc.protocol.sync_schemes import SyncParams
 from flobc.research.experiments.definition import read_experiment
-from flobc.research.experiments.measures import MEASURES, measure
+from flobc.research.experiments.measures import MEASURES, MISSED, measure
 from flobc.research.experiments.runner import RunOptions, report
 from flobc.research.experiments.statistics import choose_worst
 from flobc.research.experiments.trials import Overrides, ResourceUsage, TrialStore, list_trials
@@ -85,14 +85,14 @@ def test_rounds_to_the_baseline_of_the_same_seed() -> None:
     actual = make_part_results(
         SEARCH, {((name,), seed): make_result(each) for (name, seed), each in accuracies.items()}
     )
-    assert actual.get_values(("flip",), "rounds_to_baseline") == {1: 2, 2: 4}
+    assert actual.get_values(("flip",), "rounds_to_baseline") == {1: 2, 2: MISSED}
 
 
 def test_one_lucky_round_does_not_reach_the_baseline() -> None:
     trial = make_result([0.9, 0.1, 0.5, 0.5, 0.5, 0.5, 0.6, 0.6])
     compute = MEASURES["time_to_baseline"].compute
     assert compute(trial, 51.0) == trial.list_tests()[6].virtual_ms / 1000
-    assert compute(trial, 60.0) is None
+    assert compute(trial, 60.0) == MISSED
 
 
 @pytest.mark.parametrize(

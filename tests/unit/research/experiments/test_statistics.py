@@ -7,7 +7,7 @@ import pytest
 
 from flobc.report.confidence_intervals import Estimate
 from flobc.research.experiments.definition import read_experiment
-from flobc.research.experiments.measures import MEASURES, TrialResult
+from flobc.research.experiments.measures import MEASURES, MISSED, TrialResult
 from flobc.research.experiments.report import ExperimentSummary, write_report
 from flobc.research.experiments.statistics import Verdict, build_round_curve, build_time_curve, check_claim
 from tests.support.experiments import TINY, make_part_results, make_result
@@ -31,7 +31,7 @@ def compute(measure: str, result: TrialResult, target: float | None = 50) -> flo
         ("virtual_s", 6),
         ("rounds_per_minute", 60),
         ("accepted", 3),
-        ("rejected_share", 25),
+        ("rejected_share", 100 / 6),
         ("payload_kb", 0.1),
         ("trainings", 42),
         ("attackers_trust", 10),
@@ -48,8 +48,9 @@ def test_measure(measure: str, expected: float | None) -> None:
     assert actual == (None if expected is None else pytest.approx(expected))
 
 
-def test_a_target_that_is_not_reached_has_no_time() -> None:
-    assert compute("target_s", make_result([0.1, 0.2]), 90) is None
+def test_a_target_that_is_not_reached_is_missed() -> None:
+    assert compute("target_s", make_result([0.1, 0.2]), 90) == MISSED
+    assert compute("target_round", make_result([0.1, 0.57]), 57) == 2
 
 
 def test_a_chain_without_blocks_has_few_measures() -> None:
@@ -100,7 +101,8 @@ def test_a_bound_within_the_interval_is_a_tie_on_either_side_of_the_mean(second:
 
 def test_one_seed_decides_nothing() -> None:
     verdict = judge_text("over: trust, highest: none", {"none": [90], "penalty": [10]})
-    assert (verdict.outcome, verdict.explanation) == ("open", "none has 90 %; one seed gives no interval")
+    assert verdict.outcome == "open"
+    assert verdict.explanation == "none has 90 %; one seed gives no interval; only 1 of 2 seeds have a value"
 
 
 def test_a_bound_that_is_missed() -> None:
@@ -172,3 +174,60 @@ def test_a_report_opens_with_an_answer_that_the_results_can_refute(tmp_path: Pat
     page = (tmp_path / "report.md").read_text()
     assert page.startswith(f"# Tiny\n\n- {doubt}It learns.\n\n![Accuracy](one-1.png)\n")
     assert page.count("one-1.png") == 1
+
+
+def judge_rounds(claim: str, rounds: dict[str, list[int | None]]) -> Verdict:
+    """Judge a claim on the first round at the target, by trust policy and seed. With None, a seed never gets there."""
+    text = TINY.replace(CLAIM, f"  - {{claim: Said., part: one, measure: target_round, {claim}}}\n")
+    results = {
+        ((name,), seed): make_result([0.1] * 9 if first is None else [0.1] * (first - 1) + [0.9])
+        for name, firsts in rounds.items()
+        for seed, first in enumerate(firsts, 1)
+    }
+    return check_claim(read_experiment("made.yaml", text).experiment.paper[0], make_part_results(text, results))
+
+
+@pytest.mark.parametrize(
+    ("claim", "none", "penalty", "outcome"),
+    [
+        ("of: {trust: none}, at_most: 9", [2, 2, 2], [], "met"),
+        ("of: {trust: none}, at_most: 9", [2, 2, None], [], "not met"),
+        ("of: {trust: none}, at_most: 9", [None, None, None], [], "not met"),
+        ("of: {trust: none}, at_least: 5", [2, 2, None], [], "tie"),
+        ("of: {trust: none}, at_least: 5", [6, None, None], [], "met"),
+        ("over: trust, lowest: none", [2, 2, None], [5, 5, 5], "not met"),
+        ("over: trust, lowest: none", [2, 2, 2], [5, 5, None], "met"),
+        ("over: trust, lowest: none", [2, 2, None], [5, 5, None], "tie"),
+        ("over: trust, lowest: none", [None, 2, 2], [5, 5, None], "tie"),
+        (f"{LESS}, at_most: 0", [2, 2, None], [5, 5, 5], "not met"),
+    ],
+)
+def test_a_miss_counts(claim: str, none: list[int | None], penalty: list[int | None], outcome: str) -> None:
+    assert judge_rounds(claim, {"none": none, "penalty": penalty}).outcome == outcome
+
+
+def test_the_point_with_misses_is_the_worst() -> None:
+    verdict = judge_rounds("over: trust, at_most: 9", {"none": [2, 2, None], "penalty": [8, 8, 8]})
+    assert verdict.explanation.startswith("a miss in 1 of 3 seeds (others: 2) at none, the worst of 2")
+
+
+def test_a_claim_is_open_while_a_seed_has_no_value() -> None:
+    text = TINY.replace("seeds: 2", "seeds: 3")
+    results = {((name,), seed): make_result([0.9]) for name in ("none", "penalty") for seed in (1, 2)}
+    verdict = check_claim(read_experiment("made.yaml", text).experiment.paper[0], make_part_results(text, results))
+    assert verdict.outcome == "open"
+    assert verdict.explanation.endswith("only 2 of 3 seeds have a value")
+
+
+@pytest.mark.parametrize(("end_ms", "stopped"), [(3_900, 0), (60_000, 100)])
+def test_with_a_fixed_time_only_a_stalled_chain_has_stopped(end_ms: int, stopped: int) -> None:
+    results = {(("none",), 1): make_result([0.1, 0.2, 0.3], status="time over", virtual_ms=end_ms)}
+    fixed = make_part_results(TINY.replace("target: 50", "target: 50\n    fixed_time: true"), results)
+    assert fixed.get_values(("none",), "stopped") == {1: stopped}
+    assert make_part_results(TINY, results).get_values(("none",), "stopped") == {1: 100}
+
+
+@pytest.mark.parametrize(("values", "is_numeric"), [("[2s, 10s]", True), ("[500ms, 2s]", False)])
+def test_numbers_with_different_units_are_no_positions(values: str, is_numeric: bool) -> None:
+    text = TINY.replace("run.trust, values: [none, penalty]", f"run.round_timeout, values: {values}")
+    assert read_experiment("made.yaml", text).experiment.parts[0].axes[0].is_numeric == is_numeric
