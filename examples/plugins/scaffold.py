@@ -12,14 +12,22 @@ class Scaffold(flobc.TorchTask):
 
     def train_with_state(self, vector, examples, settings, seed, state):
         """Correct each step by the difference between the trainer's control variate and the common one."""
-        control, start = np.split(vector, 2)
+        size = self.model_info().tensors[0].size
+        control = vector[:size]
+        weights = slice(size, 2 * size)  # running statistics follow, and get no correction
         own_control = np.frombuffer(state, np.float32) if state else 0
-        weights = start
+
+        model = vector
         for step in range(settings.steps):
-            trained = self.train(np.append(control, weights), examples, replace(settings, steps=1), seed + step)
-            weights = trained.vector[len(control) :] + settings.learning_rate * (own_control - control)
-        change = (start - weights) / (settings.steps * settings.learning_rate) - control
-        return replace(trained, vector=np.append(control + change, weights)), (own_control + change).tobytes()
+            # The seed itself is secret, and differs between runs.
+            trained = self.train(model, examples, replace(settings, steps=1), flobc.get_public_seed(seed) + step)
+            model = trained.vector.copy()
+            model[:size] = control
+            model[weights] += settings.learning_rate * (own_control - control)
+
+        change = (vector[weights] - model[weights]) / (settings.steps * settings.learning_rate) - control
+        model[:size] += change
+        return replace(trained, vector=model), (own_control + change).tobytes()
 
 
 def aggregate(context, trainers):

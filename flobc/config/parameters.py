@@ -37,6 +37,9 @@ _DECIMAL_PLACES = {"micro": 6, "pico": 12}
 _FIXED_BY_MASKING = ("sync", "scoring", "trust", "aggregator", "codec")
 """Rules that secure aggregation leaves no choice about (MASK-1), so no message may advise another one."""
 
+NO_VALUE = object()
+"""Stands for a parameter that a preset does not read, and whose default depends on the rule that would read it."""
+
 
 @dataclass(frozen=True)
 class Parameter:
@@ -185,6 +188,8 @@ class Parameter:
 
     def show(self, value: Any) -> str:
         """Return a value in the notation that users write."""
+        if value is NO_VALUE:
+            return "-"
         if self.repeatable:
             return " ".join(map(self.kind.show, value)) or "none"
         if value is None and self.group == TRAINING:

@@ -28,7 +28,7 @@ from flobc.chain.named_code import allow_stored_code
 from flobc.chain.run_directory import is_run_directory, load_genesis, load_height, load_settings, validate_no_simulation
 from flobc.chain.seeded_keys import derive_operator
 from flobc.config.directories import get_data_directory
-from flobc.config.parameters import PARAMETERS, TRAINING, Given, expand_arguments, read_values, write_values
+from flobc.config.parameters import NO_VALUE, PARAMETERS, TRAINING, Given, expand_arguments, read_values, write_values
 from flobc.config.run_parameters import WITH_SERVICES, Purpose, ResolvedSettings
 from flobc.config.value_types import NO_SIZES, NO_TRAINERS, SHARD_SIZES
 from flobc.errors import DataError, MissingExtraError, ParameterError, UsageError
@@ -261,6 +261,11 @@ def list_preset_values(name: str) -> dict[str, Any]:
     values = _Values(ResolvedSettings())
     values.by_name.update(dict.fromkeys(name for name, item in PARAMETERS.items() if item.group == TRAINING))
     values.apply({**_read_preset(name), "preset": name}, name)
+
+    # Without a server optimiser, its rate and momentum are placeholders that the choice of one replaces.
+    for implied_name in IMPLIED["server_optimizer", "none"]:
+        if PARAMETERS[implied_name].explain_unread(values.by_name):
+            values.by_name[implied_name] = NO_VALUE
     return values.by_name
 
 

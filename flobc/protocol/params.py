@@ -213,7 +213,8 @@ class OptimizerParams:
     # With the rate 1 / (1 + momentum), nesterov adds an update with exactly the share that the block states.
     learning_rate: U64 = declare(
         555_556 * PICO // PPM,
-        "learning rate of the server optimiser; 0.01 by default with adam and yogi",
+        "learning rate of the server optimiser; by default 1 with momentum, 0.01 with adam and yogi, and 1 / (1 + its "
+        "default momentum) with nesterov",
         name="server_learning_rate",
         minimum=1,
         maximum=1_000 * PICO,
@@ -222,7 +223,8 @@ class OptimizerParams:
     )
     momentum: U64 = declare(
         8 * PICO // 10,
-        "momentum of the server optimiser; 0.3 by default if trainers use adam or adamw; beta 1 of adam and yogi",
+        "momentum of the server optimiser, or beta 1 of adam and yogi; by default 0.7 with momentum, 0.9 with adam and "
+        "yogi, and 0.8 with nesterov, or 0.3 if trainers use adam or adamw",
         name="server_momentum",
         maximum=PICO - 1,
         unit="pico",

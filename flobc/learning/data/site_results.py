@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -176,24 +177,43 @@ def train_alone(
             there are none.
         rounds: The training settings of each of the chain's rounds. Each is used :data:`ALONE_FACTOR` times.
     """
-    vector = first
     best_vector = first
     lowest_loss = math.inf
-    state = b""
+    repeated_rounds = (each for each in rounds for _ in range(ALONE_FACTOR))
+    calls = [(settings, seed) for seed, settings in enumerate(repeated_rounds)]
 
-    for seed, settings in enumerate(each for each in rounds for _ in range(ALONE_FACTOR)):
-        if is_stateful(task):
-            result, state = task.train_with_state(vector, train, settings, seed, state)
-        else:
-            result = task.train(vector, train, settings, seed)
-        vector = result.vector
-
+    for number, vector in enumerate(iterate_models_alone(task, first, train, calls)):
         # Without validation examples, a value that falls in each pass makes the last model the best one.
-        loss = task.evaluate(vector, validation).loss if len(validation) else -seed
+        loss = task.evaluate(vector, validation).loss if len(validation) else -number
         if loss < lowest_loss:
             lowest_loss = loss
             best_vector = vector
     return best_vector
+
+
+def iterate_models_alone(
+    task: Task, first: Vector, train: Examples, calls: Iterable[tuple[TrainSettings, int]]
+) -> Iterator[Vector]:
+    """Train as a trainer of a chain does, but without the chain, and yield the model (D,) after each round.
+
+    The proximal term is left out, because it pulls towards a federation's model, and there is none.
+
+    Args:
+        task: The task that trains.
+        first: The model to start with.
+        train: The training examples.
+        calls: The settings and the seed of each round.
+    """
+    vector = first
+    state = b""
+    for settings, seed in calls:
+        own_settings = replace(settings, proximal_mu=0.0)
+        if is_stateful(task):
+            result, state = task.train_with_state(vector, train, own_settings, seed, state)
+        else:
+            result = task.train(vector, train, own_settings, seed)
+        vector = result.vector
+        yield vector
 
 
 def _measure_site(task: Task, vector: Vector, examples: Examples, undefined: dict[str, float]) -> dict[str, float]:

@@ -424,7 +424,7 @@ def _close(
     configuration_in_force = next_configuration or state.configuration
     # If a round reached its deadline without any decision, the next one draws all trainers (SYNC-19).
     draws_all = closing is Closing.DEADLINE and not body.decisions
-    seed = None if draws_all else compute_seed(state.chain, next_core.height)
+    seed = None if draws_all else compute_seed(next_core.height)
     next_core = update_recipients(state, next_core, configuration_in_force.validators)
     next_core = _draw_trainers(next_core, configuration_in_force, seed, judged_updates)
     next_core = draw_cohort(next_core, configuration_in_force, body)

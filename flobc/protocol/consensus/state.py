@@ -720,7 +720,7 @@ def build_initial_state(genesis: Genesis) -> ChainState:
         trainers=trainers,
         norm_bounds={0: genesis.params.aggregation.norm_cap},
         recipients={0: genesis.validators},
-        samples=draw_next_sample(genesis.params, trainers, samples={}, base=0, seed=compute_seed(chain, 0)),
+        samples=draw_next_sample(genesis.params, trainers, samples={}, base=0, seed=compute_seed(0)),
         cohort=build_first_cohort(genesis.model) if get_protection(genesis.params) is MASKED else None,
     )
 

@@ -1,6 +1,6 @@
 """Partial participation: which trainers are drawn for a round (SYNC-17 to SYNC-19).
 
-Theory of operation: when a round closes, each trainer gets a *rank*: the hash of its key, the chain and the height. The
+Theory of operation: when a round closes, each trainer gets a *rank*: the hash of its key and the height. The
 available trainers with the lowest ranks are the sample for the next round. The sample is part of the state to which the
 block commits, so a trainer learns from the certified head whether it is drawn, and validators ignore all other updates.
 A plug-in can choose among the available trainers instead, from the second round on (SYNC-28).
@@ -48,12 +48,14 @@ def takes_place(params: ChainParams, entry: TrainerEntry) -> bool:
     return entry.status is Status.PRESENT and is_available(params, entry)
 
 
-def compute_seed(chain: bytes, base: int) -> bytes:
+def compute_seed(base: int) -> bytes:
     """Return the seed of the sample for a base (SYNC-17).
 
     It has nothing from the log. The broker orders the log, so it could try seeds until its own trainers are drawn.
+    Nor has it the chain id, which covers all params: two chains with the same trainers draw the same ones, so that
+    they can be compared.
     """
-    return hashlib.sha256(tagged("SampleSeed", chain + base.to_bytes(8, "big"))).digest()
+    return hashlib.sha256(tagged("SampleSeed", base.to_bytes(8, "big"))).digest()
 
 
 def count_sample(sync: SyncParams, available: int) -> int:
@@ -120,7 +122,9 @@ def draw_sample(
     ranked_trainers = sorted(trainers, key=lambda key: hashlib.sha256(prefix + key).digest())
 
     active_trainers = tuple(key for key in ranked_trainers if takes_place(params, trainers[key]))
-    chosen_trainers = (selection or Selection()).select(params.sync, active_trainers, int.from_bytes(seed[:4]))
+    # With a key in it, a selection's random numbers differ between chains with other trainers.
+    rule_seed = hashlib.sha256(tagged("RuleSeed", seed + b"".join(ranked_trainers[:1]))).digest()
+    chosen_trainers = (selection or Selection()).select(params.sync, active_trainers, int.from_bytes(rule_seed[:4]))
 
     # All other trainers are drawn in addition, so that they can return. They must rank before the first
     # active trainer that a uniform sample of this size would leave out.

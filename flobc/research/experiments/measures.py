@@ -21,7 +21,7 @@ from flobc.chain.round_observers import Observer, RoundReport
 from flobc.chain.run_directory import Stores
 from flobc.errors import UsageError
 from flobc.learning.data.partitioning import BY_SITE
-from flobc.learning.data.site_results import train_alone
+from flobc.learning.data.site_results import iterate_models_alone, train_alone
 from flobc.learning.task_api.task import Examples, Task, TrainSettings, Vector, concatenate
 from flobc.learning.tasks import get_task
 from flobc.node.seeds import derive_seed
@@ -572,19 +572,18 @@ def measure_central(simulation: SimulationSpec, task: Task, kind: str) -> Record
     examples = concatenate([shards.trainers[index] for index in range(distinct_shards)])
 
     # An optimizer keeps its state only within one call of ``train``.
-    num_calls = 1 if kind == "kept" else settings.rounds
     rounds_per_call = settings.rounds if kind == "kept" else 1
     training = _scale_training(prepared.settings.training, rounds_per_call, settings.trainers)
+    settings_by_call = [training.at_round(height) for height in range(0, settings.rounds, rounds_per_call)]
 
     vector = prepared.initial_model
-    tests = []
     if kind == "best":
-        settings_by_round = [training.at_round(height) for height in range(settings.rounds)]
-        vector = train_alone(task, vector, examples, concatenate(list(shards.validators)), settings_by_round)
-        tests.append(task.evaluate(vector, shards.test))
+        vector = train_alone(task, vector, examples, concatenate(list(shards.validators)), settings_by_call)
+        tests = [task.evaluate(vector, shards.test)]
     else:
-        for call in range(num_calls):
-            vector = task.train(vector, examples, training, derive_seed(settings.seed, "central", call)).vector
+        tests = []
+        calls = [(each, derive_seed(settings.seed, "central", call)) for call, each in enumerate(settings_by_call)]
+        for vector in iterate_models_alone(task, prepared.initial_model, examples, calls):
             tests.append(task.evaluate(vector, shards.test))
 
     columns = {"test_accuracy": [test.accuracy for test in tests], "test_loss": [test.loss for test in tests]}

@@ -161,10 +161,9 @@ def _iterate_trials(name: str, experiment: Experiment, part: Part, overrides: Ov
         for seed in seeds:
             node = merge(scenario, build_node({"run": {"seed": seed}}))
             simulation = check_simulation(SourceFile(name), node, data_directory=overrides.data_directory)
-            if centralised and simulation.settings.params.privacy.noise:
-                raise UsageError(
-                    f"{name}: the point {'/'.join(point.name for point in points)} is centralised, so it would train "
-                    "without differential privacy; give dp_epsilon only to the other points, or use trainers: 1."
+            if centralised:
+                _validate_centralised(
+                    f"{name}: the point {'/'.join(point.name for point in points)}", centralised, simulation
                 )
 
             yield Trial(
@@ -179,6 +178,22 @@ def _iterate_trials(name: str, experiment: Experiment, part: Part, overrides: Ov
                 data_set=find_data_set(simulation),
                 attack=attack,
             )
+
+
+def _validate_centralised(subject: str, kind: str, simulation: SimulationSpec) -> None:
+    """Raise UsageError if training without a chain cannot follow the scenario. ``subject`` names the point."""
+    if simulation.settings.params.privacy.noise:
+        raise UsageError(
+            f"{subject} is centralised, so it would train without differential privacy; give dp_epsilon only to the "
+            "other points, or use trainers: 1."
+        )
+
+    training = simulation.settings.training
+    if kind == "kept" and (training.warmup_rounds or training.schedule != "constant"):
+        raise UsageError(
+            f"{subject} has centralised: kept, which trains at one rate, so it cannot follow a warm-up or a schedule; "
+            "use centralised: restarted."
+        )
 
 
 def _merge_scenario(

@@ -177,8 +177,8 @@ def test_a_selection_chooses_among_the_present_trainers_in_the_order_of_their_ra
     """SYNC-17, SYNC-28, CHAIN-48."""
     selection = Plugin(lambda context: context.active[-2:])
     chain = start("bsp", trainers=8, selection=selection.name, participation_ppm=500_000).change_core(samples={})
-    seed = hashlib.sha256(tagged("SampleSeed", chain.state.chain + (HEIGHT + 1).to_bytes(8))).digest()
-    assert seed == compute_seed(chain.state.chain, HEIGHT + 1)
+    seed = hashlib.sha256(tagged("SampleSeed", (HEIGHT + 1).to_bytes(8))).digest()
+    assert seed == compute_seed(HEIGHT + 1)
     keys = [trainer.public_key for trainer in chain.trainers]
     ranked = sorted(keys, key=lambda key: hashlib.sha256(tagged("Sample", seed + key)).digest())
     for place in (2, 4):
@@ -187,7 +187,8 @@ def test_a_selection_chooses_among_the_present_trainers_in_the_order_of_their_ra
     chain.close_round(*map(keys.index, present))
 
     (context,) = selection.contexts
-    assert (context.round, context.count, context.seed) == (HEIGHT + 2, 3, int.from_bytes(seed[:4]))
+    rule_seed = hashlib.sha256(tagged("RuleSeed", seed + ranked[0])).digest()
+    assert (context.round, context.count, context.seed) == (HEIGHT + 2, 3, int.from_bytes(rule_seed[:4]))
     assert list(context.active) == [update.trainer for update in context.updates] == present
     assert list(context.trainers) == keys
     assert chain.state.core.samples == {HEIGHT + 1: tuple(sorted([ranked[2], *present[-2:]]))}

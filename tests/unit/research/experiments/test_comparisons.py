@@ -8,6 +8,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+import flobc
 from examples.numpy_task import task
 from flobc.errors import UsageError
 from flobc.node.seeds import derive_seed
@@ -139,3 +140,33 @@ def test_the_report_counts_the_trials_of_each_machine(tmp_path: Path) -> None:
     report(experiment_file, RunOptions(), trials[:-1], store)
     lines = [line for line in (tmp_path / "report.md").read_text().splitlines() if line.startswith("- machine")]
     assert lines == ["- machine: Epyc (2 trials on 1 host)", "- machine: Xeon (3 trials on 2 hosts)"]
+
+
+@pytest.mark.parametrize("kind", ["restarted", "best"])
+def test_pooled_training_follows_the_schedule_without_a_proximal_term(kind: str) -> None:
+    """With one trainer and whole batches, a federation without a proximal term is pooled training."""
+    text = (
+        'run: {task: "digits:softmax", preset: fedavg, trainers: 1, validators: 1, rounds: 4}\n'
+        "training: {steps: 3, batch_size: 2000, warmup_rounds: 1, schedule: cosine, proximal_mu: %s}"
+    )
+    pooled = measure(text % 1, kind, None, None)["rounds"]["test_loss"]
+    expected = measure(text % 0, None if kind == "restarted" else kind, None, None)["rounds"]["test_loss"]
+    assert pooled == pytest.approx(expected, abs=1e-4)
+
+
+def test_invalid_schedule_for_an_optimizer_that_is_kept() -> None:
+    point = "{name: none, centralised: kept, simulation: {training: {warmup_rounds: 1}}}"
+    experiment = read_experiment("search.yaml", SEARCH.replace("{name: none}", point)).experiment
+    with pytest.raises(UsageError, match="cannot follow a warm-up or a schedule"):
+        list_trials("search.yaml", experiment, Overrides())
+
+
+def test_one_seed_draws_the_same_trainers_whatever_the_other_settings() -> None:
+    """SYNC-17."""
+
+    def list_drawn(seed: int, rate: float) -> list[tuple[int, int]]:
+        options = {"preset": "fedavg", "trainers": 8, "validators": 1, "rounds": 3, "participation": 0.25}
+        result = flobc.run(task=task, seed=seed, learning_rate=rate, workers=1, **options)
+        return sorted((row["height"], row["trainer"]) for row in result.updates)
+
+    assert list_drawn(1, 0.3) == list_drawn(1, 0.301) != list_drawn(2, 0.3)
