@@ -10,8 +10,9 @@ import numpy as np
 
 def score(context):
     """Divide the length of the validator's own update among the updates, by their positive cosines with it."""
-    own = context.train(context.model) - context.model
-    agreement = np.maximum(normalize(context.vectors) @ own, 0)
+    weights = slice(context.trained)  # without running statistics, which have no gradient
+    own = (context.train(context.model) - context.model)[weights]
+    agreement = np.maximum(normalize(context.vectors[:, weights]) @ own, 0)
     return np.linalg.norm(own) * agreement / (agreement.sum() or 1)
 
 

@@ -70,6 +70,7 @@ class PluginRound:
             "model": view_read_only(self.model),
             "vectors": rows.read_matrix(row_order),
             "weights": weights / (weights.sum() or 1),  # all weights may be 0
+            "trained": rows.layout.trained,
         }
 
 
@@ -81,7 +82,7 @@ class PluginAggregator:
         self.pages: list[Vector] = []
 
     def __call__(self, rows: UpdateRows) -> Float32s | list[int] | None:
-        """Return the aggregate (D,), a new weight for each row, or None.
+        """Return the aggregate of the trained coordinates (T,), a new weight for each row, or None.
 
         Raises:
             UsageError: If the rule fails, or its result or its state is invalid.
@@ -92,7 +93,12 @@ class PluginAggregator:
         indices = [index for index, decision in enumerate(decisions) if decision.is_aggregated]
 
         is_scored = params.scoring.mode != "joint"  # joint scores follow from this rule's result
-        context = Context(**self._round.describe(rows, indices, is_scored=is_scored))
+        values = self._round.describe(rows, indices, is_scored=is_scored)
+
+        # Running statistics are no weights: momentum would drive a variance to 0, and they would distort every norm.
+        trained = rows.layout.trained
+        context = Context(**values | {"model": values["model"][:trained], "vectors": values["vectors"][:, :trained]})
+
         # The digests of the state's pages must fit into the room that the updates' shares leave in a ready.
         max_bytes = (MAX_TRAINERS - len(indices)) // _UPDATES_PER_PAGE * model.nbytes
         result, state = aggregate_by_plugin(params.aggregation.rule, context, self._round.read_state(), max_bytes)

@@ -128,6 +128,8 @@ class Context:
         arrivals_ms: How long the first update of each trainer in the last block took to arrive.
         model: The model before the round, float32 of shape (D,), read-only.
         vectors: A row for each update, float32 of shape (n, D). Late and overlong ones are already scaled down.
+        trained: How many of the D coordinates are trained. Running statistics, such as BatchNorm's, follow them. An
+            aggregation rule gets and returns only the trained ones, and the chain averages the others.
         weights: The weights from trust and sizes, float64 of shape (n,). They sum to 1, unless all are 0.
         examples: The node's own data.
         evaluate: ``evaluate(model)`` returns the ``Evaluation`` of a model on the node's own data.
@@ -155,6 +157,7 @@ class Context:
     arrivals_ms: Sequence[int]
     model: Any
     vectors: Any
+    trained: int
     weights: Any
     examples: Any
     evaluate: Callable[[Any], Any]

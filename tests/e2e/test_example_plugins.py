@@ -259,3 +259,35 @@ def test_the_trial_of_subsets_leaves_out_an_attacker_from_the_first_round(tmp_pa
     result = Chain(tmp_path, attack="sign_flip:factor=5@0.2", **rules).result
     first = {row["trainer"]: row["weight"] for row in result.updates if row["height"] == 1}
     assert first == pytest.approx({0: 0.25, 1: 0.25, 2: 0.25, 3: 0.25, 4: 0}, abs=1e-4)
+
+
+def build_normalised():
+    return torch.nn.Sequential(torch.nn.Linear(SHAPE[1], 6), torch.nn.BatchNorm1d(6), torch.nn.Linear(6, SHAPE[0]))
+
+
+def build_normalised_with_control():
+    module = build_normalised()
+    module.control = torch.nn.Parameter(torch.zeros(sum(each.numel() for each in module.parameters())))
+    return module
+
+
+def add_momentum(context):
+    context.state["step"] = 0.9 * context.state.get("step", 0) + context.weights @ context.vectors
+    return context.state["step"]
+
+
+def test_own_momentum_treats_running_statistics_as_the_shipped_one_does():
+    """AGG-36, AGG-40."""
+    task = flobc.TorchTask("normalised", build_normalised, load, SETTINGS)
+    run = partial(flobc.run, task=task, preset="fedavg", trainers=TRAINERS, validators=1, rounds=ROUNDS, workers=1)
+    shipped = run(server_optimizer="momentum", server_momentum=0.9)
+    np.testing.assert_allclose(run(aggregator=add_momentum).vector, shipped.vector, atol=1e-4)
+
+
+def test_scaffold_repeats_with_its_seed_also_with_batches_and_running_statistics():
+    settings = flobc.TrainSettings(learning_rate=RATE, steps=STEPS, batch_size=8)
+    scaffold = runpy.run_path(str(FOLDER / "scaffold.py"))
+    task = scaffold["Scaffold"]("normalised", build_normalised_with_control, load, settings)
+    rule = partial(scaffold["aggregate"], trainers=4)
+    run = partial(flobc.run, task=task, preset="fedavg", trainers=4, participation=0.5, rounds=3, workers=1)
+    assert np.array_equal(run(aggregator=rule).vector, run(aggregator=rule).vector)

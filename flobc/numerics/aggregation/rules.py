@@ -27,6 +27,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import NamedTuple
 
+import numpy as np
+
 from flobc.errors import LocalProtocolError
 from flobc.numerics.aggregation.excess import compute_excess
 from flobc.numerics.aggregation.geometric_median_and_clipping import (
@@ -212,14 +214,21 @@ def _take_mean(round_: _Round) -> Float32s:
 
 
 def _ask_plugin(round_: _Round) -> Float32s | list[int] | None:
-    """Call a plug-in. Its aggregate is multiplied by the total weight, like that of every rule (AGG-36)."""
+    """Call a plug-in. Its aggregate is multiplied by the total weight, like that of every rule (AGG-36).
+
+    The aggregate has only the trained coordinates. Running statistics take the weighted mean.
+    """
     assert round_.rule.plugin is not None
     result = round_.rule.plugin(round_.rows)
     if result is None or isinstance(result, list):
         return result
 
-    aggregate = tabulate([result], weights=[round_.rows.mass], discounts=[DISCOUNT_ONE], layout=round_.rows.layout)
-    return mean_of_rows(round_.model, aggregate)
+    layout = round_.rows.layout
+    padded = np.pad(result, (0, layout.size - layout.trained))
+    model = mean_of_rows(round_.model, tabulate([padded], [round_.rows.mass], [DISCOUNT_ONE], layout))
+    if layout.trained < layout.size:
+        model[layout.trained :] = _take_mean(round_)[layout.trained :]
+    return model
 
 
 _RULES: dict[str, _Rule] = {

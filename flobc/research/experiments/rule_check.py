@@ -157,6 +157,7 @@ def _aggregate(name: str, count: int, size: int, state: bytes = b"", step: int =
         updates=updates[::step],
         seed=0,
         model=numbers[0],
+        trained=size,
         vectors=numbers[1:][::step] + numbers[0],
         weights=weights[::step] / weights.sum(),
     )

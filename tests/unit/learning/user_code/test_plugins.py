@@ -195,9 +195,11 @@ def test_a_rule_gets_discounted_rows_in_the_order_of_their_keys() -> None:
     )
 
     with np.load("given.npz") as given:
-        assert given["arr_0"].tolist() == [[3, 4, 1], [4, 4, 0.5], [1, 2, 1]]
+        assert given["arr_0"].tolist() == [[3, 4], [4, 4], [1, 2]]
         assert given["arr_1"].tolist() == [0.25, 0.5, 0.25]
-    assert result.model.tolist() == [2.5, 3, 1.5]
+    assert result.model.tolist() == [2.5, 3, 1 + 0.5 / 4 + 1 / 8 + 1 / 8], (
+        "the statistic takes the mean of its clipped values"
+    )
     assert result.shares == Shares(name, (1 << 17,) * 3 + (0,), ("undisclosed",) * 3 + ("unused",))
 
 
