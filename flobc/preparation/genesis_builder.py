@@ -25,7 +25,7 @@ from flobc.learning.task_api.capabilities import (
     has_capability,
 )
 from flobc.learning.task_api.common_examples import CommonExamples
-from flobc.learning.task_api.model_constants import describe_disagreement, describe_other_clock, list_model_constants
+from flobc.learning.task_api.model_constants import describe_disagreement, list_doubts, list_model_constants
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_files import FILE_PREFIX, describe_other_file
 from flobc.learning.task_api.model_spec import build_layout, build_model_spec, list_without_constants
@@ -422,8 +422,7 @@ def validate_same_model(task: Task, genesis: Genesis) -> None:
     if disagreement:
         raise UsageError(disagreement)
 
-    warning = describe_other_clock(task.name, dict(info.constants), chain_constants)
-    if warning:
+    for warning in list_doubts(task.name, dict(info.constants), chain_constants):
         logger.warning("%s", warning)
 
     local_tensors = list_without_constants(build_model_spec(info, genesis.model.chunk_size))

@@ -471,17 +471,56 @@ def test_only_a_script_that_fails_without_ranks_gets_them(before, open_task, cap
 
 
 def test_a_random_constant_that_the_export_would_lack_is_named(caplog):
-    before = "model.scale, model.order = random.random(), random.sample(range(9), 9); model.log = str(os.getpid())"
-    run(task=write(f"{before}; model[1].phases, model[1].fixed = torch.rand(8), torch.ones(8)"), rounds=1, **ALONE)
-    assert "these are random: scale, order, 1.phases. Keep" in caplog.text
-    assert "different values" not in caplog.text
+    before = "scale = random.random(); model[1].forward = lambda rows: scale * rows; model.log = str(os.getpid())"
+    run(task=write(before), rounds=1, **ALONE)
+    assert "with another seed, the same weights give other outputs, first in 1. Keep" in caplog.text
+    assert "different outputs" not in caplog.text
     assert "32 validation examples of train.py at site 0 are also training examples" in caplog.text
 
 
-def test_a_whole_number_that_follows_from_a_sites_data_is_named_once(open_task, caplog):
-    task, splits, first = open_task(write("model.size = len(inputs)"), sites=3)
+def test_a_function_and_categories_that_follow_from_a_sites_data_are_named_once(open_task, caplog):
+    """CHAIN-19"""
+    before = """
+size = len(inputs)
+model[1].forward = lambda rows: rows / size
+model.hparams = {"labels": {"kind": {"a": int(index > 0), "b": int(index == 0)}}, "series": list("abcde"[index:])}
+"""
+    task, splits, first = open_task(write(before), sites=3)
     task.evaluate(first, splits.validation)
-    assert caplog.text.count("have different values in size, which") == 1
+    assert caplog.text.count("compute different outputs, first in 1.") == 1
+    assert caplog.text.count("or another order, in hparams.labels.kind, so") == 1
+
+
+def test_an_export_says_that_the_script_now_builds_another_function():
+    before = "scale = float(open('scale').read()); model[1].forward = lambda rows: rows * scale"
+    Path("scale").write_text("1")
+    run(task=write(before), rounds=1, directory="run", **ALONE)
+    Path("scale").write_text("1.1")
+    assert main(["model", "export", "run", "--out", "model"]) == 0
+    assert "compute different outputs, first in 1." in Path("model/README.md").read_text()
+
+
+def test_a_keras_model_without_a_configuration_trains_and_exports_its_weights(caplog):
+    Path("train.py").write_text("""
+import keras, numpy as np, flobc
+class Wrapper(keras.Model):
+    def __init__(self, inner):
+        super().__init__()
+        self.inner = inner
+    def call(self, rows):
+        return self.inner(rows)
+rows = np.random.default_rng(0).normal(size=(48, 3)).astype("float32")
+model = Wrapper(keras.Sequential([keras.Input((3,)), keras.layers.Dense(3)]))
+model.compile("sgd", "mse")
+join = flobc.federate(model, training=rows[:32], validation=(rows[32:], rows[32:]))
+model.fit(rows[:32], rows[:32], epochs=9, verbose=0, callbacks=[join])
+""")
+    result = run(task="script:train.py", rounds=1, steps=2, directory="run", **ALONE)
+    assert "cannot be written in its library's format" in caplog.text
+    assert main(["model", "export", "run", "--out", "model"]) == main(["verify", "model"]) == 0
+    assert not Path("model/model.keras").exists()
+    with safe_open("model/model.safetensors", "np") as exported:
+        assert exported.get_tensor("weights.0.kernel").ravel().tolist() == result.vector[:9].tolist()
 
 
 @pytest.mark.parametrize(

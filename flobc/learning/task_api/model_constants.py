@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 
 from flobc.learning.task_api.model_files import CONSTANT_PREFIX
+from flobc.learning.task_api.tolerance import are_close
 from flobc.protocol.genesis import ModelSpec
 
 VOCABULARY = "tokenizer vocabulary"
@@ -20,6 +21,10 @@ SAME_CLOCK = (
     "give every site's loop and schedule the same number of steps, for example with max_steps or with "
     "RandomSampler(data, num_samples=N) (`flobc docs scripts one-clock`)"
 )
+NAMES = "names in "
+_OUTPUTS = "outputs of "
+NUM_SUMS = 8
+"""A layer's outputs become this many float32 numbers, which fill the 32 bytes that a genesis has for a constant."""
 _CLASS = "class "
 _MAX_NAMED = 1000
 """More classes than ImageNet has share one digest, which keeps the genesis small."""
@@ -55,6 +60,30 @@ def digest_classes(numbers: Mapping[str, int]) -> dict[str, bytes]:
     return {f"{_CLASS}{label!r}": digest_text(str(number)) for label, number in numbers.items()}
 
 
+def encode_outputs(layer: str, form: str, sums: Any) -> tuple[str, bytes]:
+    """Return the name and the value of the constant for a layer's ``sums``, (NUM_SUMS,), on a batch of this ``form``.
+
+    Outputs for batches of different forms get different names, because they cannot be compared.
+    """
+    return f"{_OUTPUTS}{layer} for {form}", np.asarray(sums, "<f4").tobytes()
+
+
+def list_other_outputs(own: Mapping[str, bytes], agreed: Mapping[str, bytes]) -> list[str]:
+    """Return the layers whose outputs differ by more than another processor explains, in the order of ``own``."""
+    return [
+        name.removeprefix(_OUTPUTS).rpartition(" for ")[0]
+        for name in own
+        if name.startswith(_OUTPUTS)
+        and name in agreed
+        and not are_close(np.frombuffer(agreed[name], "<f4"), np.frombuffer(own[name], "<f4"))
+    ]
+
+
+def has_outputs(constants: Mapping[str, bytes]) -> bool:
+    """Return whether a model's outputs are among its constants."""
+    return any(name.startswith(_OUTPUTS) for name in constants)
+
+
 def list_model_constants(model: ModelSpec) -> dict[str, bytes]:
     """Return the digest of each constant of a genesis, by its name."""
     constants = (tensor for tensor in model.tensors if tensor.name.startswith(CONSTANT_PREFIX))
@@ -77,7 +106,11 @@ def describe_disagreement(
     """
     has_classes = any(name.startswith(_CLASS) for name in agreed)
     compared_names = (name for name in own if name in agreed or (has_classes and name.startswith(_CLASS)))
-    differing_names = [name for name in compared_names if own[name] != agreed.get(name) and name != LOOP_LENGTH]
+    differing_names = [
+        name
+        for name in compared_names
+        if own[name] != agreed.get(name) and not name.startswith((LOOP_LENGTH, NAMES, _OUTPUTS))  # these only warn
+    ]
     if not differing_names:
         return None
 
@@ -98,20 +131,43 @@ def describe_disagreement(
     return f"{party} has other values in {', '.join(differing_names[:4])} than the chain's model; {advice}."
 
 
-def describe_other_clock(script: str, own: Mapping[str, bytes], agreed: Mapping[str, bytes]) -> str | None:
-    """Compare the number of steps in a script's loop or epoch with that at the site which created the chain.
+def list_doubts(script: str, own: Mapping[str, bytes], agreed: Mapping[str, bytes]) -> list[str]:
+    """Compare a script's outputs, names of categories and number of steps with those where the chain was created.
+
+    These only warn, because a device that computes in 16 bits or a list of other names can also cause a difference.
 
     Args:
-        script: The script's name, for the message.
-        own: The digest of each constant at this site, by name.
+        script: The script's name, for the messages.
+        own: Each constant at this site, by name.
         agreed: The same for the chain's model.
 
     Returns:
-        A warning if both numbers are known and differ, otherwise None.
+        A warning for each of the three that is known on both sides and differs.
     """
-    if LOOP_LENGTH not in own.keys() & agreed.keys() or own[LOOP_LENGTH] == agreed[LOOP_LENGTH]:
+    differing_names = [name for name in own if name in agreed and own[name] != agreed[name]]
+    warnings = [describe_other_function(f"the copies of {script} at different sites", own, agreed)]
+
+    if places := [name.removeprefix(NAMES) for name in differing_names if name.startswith(NAMES)]:
+        warnings.append(
+            f"The sites' copies of {script} have other names, or another order, in {', '.join(places[:4])}, so one "
+            "weight stands for different categories or columns; take them from flobc.common_classes (`flobc docs "
+            "scripts sites-must-agree`)."
+        )
+    if LOOP_LENGTH in differing_names:
+        warnings.append(
+            f"The loop or the epochs of {script} differ in length between sites. If it counts epochs, their learning "
+            f"rates drift apart, and the first to finish may end a study; {SAME_CLOCK}."
+        )
+    return [sentence for sentence in warnings if sentence]
+
+
+def describe_other_function(subjects: str, own: Mapping[str, bytes], agreed: Mapping[str, bytes]) -> str | None:
+    """Return a warning if two models, which the sentence calls ``subjects``, have other outputs; otherwise None."""
+    layers = list_other_outputs(own, agreed)
+    if not layers:
         return None
     return (
-        f"The loop or the epochs of {script} differ in length between sites. If it counts epochs, their learning rates "
-        f"drift apart, and the first to finish may end a study; {SAME_CLOCK}."
+        f"With the same weights and inputs, {subjects} compute different outputs, first in {layers[0]}. The chain's "
+        "metrics then hold for no single model; take what depends on a site's data from flobc.common_statistics "
+        "(`flobc docs scripts sites-must-agree`)."
     )

@@ -31,7 +31,7 @@ from flobc.learning.frameworks.pytorch.device import set_device
 from flobc.learning.privacy.dp_sgd import require_gradients
 from flobc.learning.task_api.calls import assign_node, closing_task, is_stateful
 from flobc.learning.task_api.capabilities import DataDependentTask, PartitionedTask, ProcessTask, has_capability
-from flobc.learning.task_api.model_constants import describe_other_clock, list_model_constants
+from flobc.learning.task_api.model_constants import list_doubts, list_model_constants
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.split_overlap import describe_overlap
 from flobc.learning.task_api.task import Splits, Task, Vector
@@ -277,7 +277,7 @@ class Job:
         """Check that the task builds the proposal's model, and try to export that model before any training."""
         validate_same_model(task, self._genesis)
         constants = dict(task.model_info().constants)
-        if warning := describe_other_clock(task.name, constants, list_model_constants(self._genesis.model)):
+        for warning in list_doubts(task.name, constants, list_model_constants(self._genesis.model)):
             self._warn("training", warning)
         source = find_source(self.find_data(TRAIN), self._proposal.seed)
         rehearse_export(task, self._genesis.task, self._genesis.model, source)

@@ -71,7 +71,7 @@ def digest_files(module: Any, tokenizer: Any = None) -> tuple[tuple[str, bytes],
     ``tokenizer`` may also be a processor. The default is that of the pretrained model. No weights are read.
     """
     with tempfile.TemporaryDirectory() as folder, quietly():
-        _save_files(module, tokenizer, Path(folder))
+        save_files(module, tokenizer, Path(folder))
         files = sorted(path for path in Path(folder).rglob("*") if path.is_file())
         return tuple((path.relative_to(folder).as_posix(), compute_file_digest(path)) for path in files)
 
@@ -105,7 +105,7 @@ def save_model(
             model_without_adapter.save_pretrained(directory, state_dict=state)
         base_files = tuple(set(directory.iterdir()) - files_before)
 
-        _save_files(module, tokenizer, directory)
+        save_files(module, tokenizer, directory)
 
     config = copy.deepcopy(base.config)
     options = {"dtype": base.dtype}
@@ -170,7 +170,7 @@ def _remove_adapter(module: Any, build_first: Callable[[], Any] | None) -> Any:
     return copy_sharing_frozen(module).unload()
 
 
-def _save_files(module: Any, tokenizer: Any, directory: Path) -> None:
+def save_files(module: Any, tokenizer: Any, directory: Path) -> None:
     """Write tokenizer and adapter configuration in a form that does not depend on the process or on earlier calls."""
     preprocessor = _load_preprocessor(_get_base(module)) if tokenizer is None else copy.deepcopy(tokenizer)
     if preprocessor is not None:

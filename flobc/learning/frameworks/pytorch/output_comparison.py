@@ -74,7 +74,9 @@ def digest_unsaved(module: nn.Module, *, with_floats: bool = False) -> dict[str,
     for path, layer in module.named_modules():
         # Skip the layers of these libraries. Their values follow from a configuration or from weights, in ways that
         # change between versions.
-        if type(layer).__module__.startswith(("transformers.", "peft.", "bitsandbytes.", "torchmetrics.")):
+        if type(layer).__module__.startswith(("transformers.", "peft.", "bitsandbytes.")):
+            continue
+        if any(kind.__module__ == "torchmetrics.metric" for kind in type(layer).__mro__):  # it caches a site's results
             continue
 
         attributes = {} if type(layer).__module__.startswith("flobc.") else vars(layer)
@@ -108,7 +110,7 @@ def observe(module: nn.Module, run: Run) -> Behaviour:
 
     ModuleState(module, state_tensors).seed_generators(CHECK_SEED)
     with own_randomness(CHECK_SEED), torch.no_grad():
-        flat_outputs = [view_as_floats(tensor.detach()).reshape(-1) for tensor in _list_tensors(run(module.eval()))]
+        flat_outputs = [view_as_floats(tensor.detach()).reshape(-1) for tensor in list_tensors(run(module.eval()))]
 
     output_samples = [tensor[:: len(tensor) // _KEPT_OUTPUTS + 1].cpu().double().numpy() for tensor in flat_outputs]
     outputs = np.nan_to_num(np.concatenate([np.empty(0), *output_samples]), posinf=0, neginf=0)
@@ -125,14 +127,15 @@ def move_weights(module: nn.Module) -> nn.Module:
     return module
 
 
-def _list_tensors(outputs: Any) -> Iterator[Tensor]:
+def list_tensors(outputs: Any) -> Iterator[Tensor]:
+    """Yield the tensors in a module's outputs, also those inside containers and distributions."""
     if isinstance(outputs, Tensor):
         yield outputs.to_dense()
     elif isinstance(outputs, Mapping | list | tuple):
         for each in outputs.values() if isinstance(outputs, Mapping) else outputs:
-            yield from _list_tensors(each)
+            yield from list_tensors(each)
     elif dataclasses.is_dataclass(outputs) or isinstance(outputs, torch.distributions.Distribution):
-        yield from _list_tensors(getattr(outputs, "__dict__", {}))
+        yield from list_tensors(getattr(outputs, "__dict__", {}))
 
 
 def _list_constants(name: str, value: Any, skipped_ids: set[int]) -> Iterator[tuple[str, object]]:

@@ -29,10 +29,14 @@ Array = npt.NDArray[np.float64]
 
 
 class Statistics(BaseModel):
-    """The mean and the standard deviation of each column. Only a site's summary has the ``count`` of its values."""
+    """The mean and the standard deviation of each column, and the names of the ``columns`` if they come from a table.
+
+    Only a site's summary has the ``count`` of its values.
+    """
 
     mean: list[FiniteFloat]
     std: list[FiniteFloat]
+    columns: list[str] = []
     count: list[int] = []
 
 
@@ -99,13 +103,14 @@ def common_statistics(name: str, values: Any) -> tuple[Any, Any]:
 
     Args:
         name: Their name in the file ``SCRIPT.common.json`` (`flobc docs scripts sites-must-agree`).
-        values: This site's training values, of shape (N, ...). NaN counts as missing.
+        values: This site's training values, of shape (N, ...). NaN counts as missing. Of a table such as a
+            ``DataFrame``, the names of the columns are compared too.
 
     Returns:
         Two arrays of shape (...), or tensors for a tensor. A constant column has the deviation 1.
 
     Raises:
-        DataError: The file has another number of columns, or is damaged.
+        DataError: The file has other columns, or another order of them, or is damaged.
 
     Examples:
         >>> from flobc import common_statistics
@@ -115,14 +120,16 @@ def common_statistics(name: str, values: Any) -> tuple[Any, Any]:
     is_tensor = hasattr(values, "new_tensor")
     array = np.asarray(values.detach().cpu().double() if is_tensor else values)
     shape = array.shape[1:]
+    columns = [str(column) for column in getattr(values, "column_names", getattr(values, "columns", ()))]
 
     path = _find_file()
     statistics = read_common(path).statistics.get(name) or missing.statistics.get(name)
     if statistics is None:
-        statistics = _summarize(array.reshape(len(array), -1).astype(float))
+        statistics = _summarize(array.reshape(len(array), -1).astype(float), columns)
         missing.statistics[name] = statistics
     if not len(statistics.mean) == len(statistics.std) == math.prod(shape):
         raise DataError(f"{name} has {math.prod(shape)} columns here, but not in {path.name}; use the same columns.")
+    _validate_columns(f"here and in {path.name}", name, columns, statistics.columns)
 
     dtype = array.dtype if array.dtype.kind == "f" else float
     mean = np.array(statistics.mean, dtype).reshape(shape)
@@ -218,11 +225,21 @@ def _renumber(folder: Any, classes: Sequence[Any]) -> None:
     folder.class_to_idx = numbers
 
 
-def _summarize(columns: Array) -> Statistics:
-    known = np.ma.masked_invalid(columns)
+def _validate_columns(places: str, name: str, ours: Sequence[str], theirs: Sequence[str]) -> None:
+    """Raise DataError if two tables have other names of columns. An array has none, and so fits every table."""
+    for number, (one, other) in enumerate(zip(ours, theirs, strict=False), 1):
+        if one != other:
+            raise DataError(
+                f"Column {number} of {name} differs {places}: {one!r} and {other!r}; select the same columns in the "
+                "same order at all sites."
+            )
+
+
+def _summarize(values: Array, columns: list[str]) -> Statistics:
+    known = np.ma.masked_invalid(values)
     mean = known.mean(0).filled(0).tolist()
     std = known.std(0).filled(0).tolist()
-    return Statistics(mean=mean, std=std, count=known.count(0).tolist())
+    return Statistics(mean=mean, std=std, columns=columns, count=known.count(0).tolist())
 
 
 def _pool(name: str, sites: Sequence[Statistics]) -> Statistics:
@@ -232,6 +249,10 @@ def _pool(name: str, sites: Sequence[Statistics]) -> Statistics:
     """
     if len({len(site.count) for site in sites}) > 1:
         raise DataError(f"The sites have different numbers of columns in {name}; use the same columns.")
+    columns = max((site.columns for site in sites), key=len)
+    for site in sites:
+        _validate_columns("between the sites", name, columns, site.columns)
+
     counts = np.array([site.count for site in sites])
     if counts.sum(0).min() < _FEWEST_VALUES:
         raise DataError(f"A column of {name} has fewer than {_FEWEST_VALUES} values; use more examples.")
@@ -244,5 +265,7 @@ def _pool(name: str, sites: Sequence[Statistics]) -> Statistics:
 
     decimal_places = [_DIGITS - 1 - math.floor(math.log10(deviation)) for deviation in std]
     return Statistics(
-        mean=list(map(round, mean.tolist(), decimal_places)), std=list(map(round, std.tolist(), decimal_places))
+        mean=list(map(round, mean.tolist(), decimal_places)),
+        std=list(map(round, std.tolist(), decimal_places)),
+        columns=columns,
     )

@@ -26,6 +26,7 @@ from flobc.errors import UsageError
 from flobc.learning.frameworks.pytorch.determinism import EVALUATION_SEED, own_randomness
 from flobc.learning.frameworks.pytorch.huggingface_files import is_of_transformers
 from flobc.learning.frameworks.pytorch.output_comparison import digest_unsaved
+from flobc.learning.frameworks.script.category_names import digest_category_names
 from flobc.learning.frameworks.script.common_values import missing
 from flobc.learning.frameworks.script.copies import watching_copies
 from flobc.learning.frameworks.script.entry import end_rank, ending_on_error, is_launched, renew_generators
@@ -51,6 +52,7 @@ from flobc.learning.frameworks.script.overwrites import (
     watch_loads,
 )
 from flobc.learning.frameworks.script.ranks import Ranks
+from flobc.learning.frameworks.script.seeded_outputs import ValidationStep, list_seeded_outputs
 from flobc.learning.frameworks.script.weights import Weights, reshard, unwrap
 from flobc.learning.task_api.model_constants import LOOP_LENGTH, VOCABULARY, digest_classes, digest_text
 from flobc.protocol.chain_metric import ChainMetric
@@ -88,6 +90,7 @@ class Loop:
         optimizers: The torch optimizers, perhaps wrapped by a library.
         examples: The number of training examples of all ranks.
         evaluate: Runs the script's validation.
+        step: Runs the model on one validation batch.
         training_data: The training data, as the script has it.
         validation_data: The same for the validation.
         length: The steps that the loop plans, or else those of an epoch. None if they are unknown.
@@ -103,6 +106,7 @@ class Loop:
     optimizers: Sequence[Any]
     examples: int
     evaluate: Callable[[], Validation]
+    step: ValidationStep
     training_data: Any
     validation_data: Any
     length: float | None
@@ -217,7 +221,7 @@ class Exchange:
         renew_generators()
 
         self._weights.store(self._folder / VECTOR, is_trained=False)
-        self._export = Export(loop.module, self._weights, loop.tokenizer, loop.evaluate)
+        self._export = Export(loop.module, self._weights, loop.tokenizer, loop.evaluate, loop.step)
         self._serve(self._describe(loop))
 
     def _describe(self, loop: Loop) -> Description:
@@ -225,7 +229,7 @@ class Exchange:
             tensors=self._weights.info.tensors,
             embeddings=self._weights.info.embeddings,
             files=self._export.digest_files(),
-            constants=self._export.digest_constants(),
+            has_own_format=self._export.has_own_format,
             shared={} if missing.list_names() else self._digest_shared(loop),
             missing=missing,
             examples=loop.examples,
@@ -265,8 +269,8 @@ class Exchange:
     def _digest_shared(self, loop: Loop) -> dict[str, bytes]:
         """Return the digests of the values that all sites must share, by name, except those in ``loop.varying``.
 
-        These are the class numbers, the tokenizer's vocabulary, the loop's length, buffers, and values outside the
-        state dict.
+        These are the class numbers, the tokenizer's vocabulary, the loop's length, buffers, values outside the
+        state dict, names of categories, and outputs. The module then has seeded weights, until the next request.
         """
         module = unwrap(loop.module)
         classes = read_classes(loop.training_data, loop.validation_data)
@@ -278,6 +282,15 @@ class Exchange:
         if loop.length:
             digests[LOOP_LENGTH] = digest_text(str(loop.length))
         digests |= self._weights.digest_buffers() | digest_unsaved(module, with_floats=True)
+
+        # The files of a transformers model determine its function. With several ranks, a step that fails on one of
+        # them would leave the others waiting.
+        if not is_of_transformers(module):
+            digests |= digest_category_names(module)
+            if self._ranks.is_alone:
+                self._weights.fill_seeded()
+                with self._evaluating():
+                    digests |= list_seeded_outputs(module, loop.step)
 
         return {name: digest for name, digest in digests.items() if name not in loop.varying}
 
@@ -371,8 +384,9 @@ class Exchange:
     def _save(self, request: Request) -> Reply:
         if self._ranks.is_first:
             (self._folder / EXPORT).mkdir()
-        save = self._export.save_file if request.action == "save_file" else self._export.save_folder
-        save(self._folder / EXPORT)
+        if request.action == "save_folder":
+            return Reply(format_problem=self._export.save_folder(self._folder / EXPORT))
+        self._export.save_file(self._folder / EXPORT)
         return Reply()
 
 

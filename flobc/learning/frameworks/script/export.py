@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import copy
-import hashlib
+import shutil
 import sys
+import textwrap
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -13,27 +14,35 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from flobc.errors import UsageError
+from flobc.errors import FlobcError, UsageError, describe_origin
 from flobc.learning.frameworks.pytorch.export import encode_state
-from flobc.learning.frameworks.pytorch.huggingface_export import check_folder, digest_files, save_model
+from flobc.learning.frameworks.pytorch.huggingface_export import check_folder, digest_files, save_files, save_model
 from flobc.learning.frameworks.pytorch.huggingface_files import build_probe_inputs, has_adapter, is_of_transformers
-from flobc.learning.frameworks.pytorch.output_comparison import HALF_TOLERANCE, list_constants, observe
+from flobc.learning.frameworks.pytorch.output_comparison import HALF_TOLERANCE, Behaviour, observe
 from flobc.learning.frameworks.pytorch.placement import is_distributed
 from flobc.learning.frameworks.script.batches import move_batch
 from flobc.learning.frameworks.script.keras_models import KerasModule
 from flobc.learning.frameworks.script.messages import MODEL_FILE
+from flobc.learning.frameworks.script.seeded_outputs import ValidationStep, build_seeded_batch
 from flobc.learning.frameworks.script.weights import Weights, unwrap
+
+_MAX_PROBLEM_LENGTH = 240
+"""Keras appends a whole example to the first sentences of its errors."""
 
 
 class Export:
-    """The export of the model with these ``weights``. ``evaluate`` runs it on its validation data."""
+    """The export of the model with these ``weights``. ``evaluate`` and ``step`` run it on its validation data."""
 
-    def __init__(self, module: nn.Module, weights: Weights, tokenizer: Any, evaluate: Callable[[], object]) -> None:
+    def __init__(
+        self, module: nn.Module, weights: Weights, tokenizer: Any, evaluate: Callable[[], object], step: ValidationStep
+    ) -> None:
         self._module: Any = unwrap(module)
         self._weights = weights
         self._tokenizer = tokenizer
         self._evaluate = evaluate
         self._is_sharded = any(map(is_distributed, module.parameters()))
+        self._step = step
+        self.has_own_format = is_of_transformers(self._module) or isinstance(self._module, KerasModule)
 
     def digest_files(self) -> tuple[tuple[str, bytes], ...]:
         """Return ``ModelInfo.files``."""
@@ -41,58 +50,94 @@ class Export:
             return ()
         return digest_files(self._build_empty() if self._is_sharded else self._module, self._tokenizer)
 
-    def digest_constants(self) -> dict[str, str]:
-        """Return a digest of the numbers that the state dict lacks. A library's own format has its own check."""
-        if is_of_transformers(self._module) or isinstance(self._module, KerasModule):
-            return {}
-        constants = list_constants(self._module).items()
-        return {name: hashlib.sha256(repr(value).encode()).hexdigest() for name, value in constants if value}
-
     def save_file(self, directory: Path) -> None:
         """Write the state dict. A tied tensor appears under each of its names."""
         if state := self._weights.gather_state():
             (directory / MODEL_FILE).write_bytes(encode_state(state))
 
-    def save_folder(self, directory: Path) -> None:
-        """Write the format of the model's library.
+    def save_folder(self, directory: Path) -> str:
+        """Write the format of the model's library, or only the weights if that fails or loads as another model.
 
-        Raises:
-            UsageError: The library loads it as another model.
+        Returns:
+            Why the library's format was not written, as a part of a sentence. It is empty if nothing went wrong.
         """
-        if not is_of_transformers(self._module):
-            self.save_file(directory)
-            if isinstance(self._module, KerasModule):
-                self._save_keras(directory)
-            return
+        if is_of_transformers(self._module):
+            return self._save_transformers(directory)
 
+        self.save_file(directory)
+        if isinstance(self._module, KerasModule):
+            path = directory / "model.keras"
+            try:
+                self._save_keras(path)
+            except Exception as error:  # the script's own layers run here
+                path.unlink(missing_ok=True)
+                return _describe_problem(error)
+        return ""
+
+    def _save_transformers(self, directory: Path) -> str:
+        """Write a transformers model and check it. Return what ``save_folder`` does."""
         # Compute the expected outputs while all ranks are still here, because a sharded model needs all of them.
-        inputs = self._choose_inputs()
-        expected = observe(nn.Module(), lambda _: self._run(inputs))
-        if self._is_sharded or any(weight.element_size() < 4 for weight in self._module.parameters()):
-            expected = replace(expected, tolerance=HALF_TOLERANCE)  # FSDP2 may compute in 16 bits
+        problem = ""
+        try:
+            inputs = self._choose_inputs()
+            expected = observe(nn.Module(), lambda _: self._run(inputs))
+        except Exception as error:  # the model's library may raise anything
+            problem = f"it cannot be checked, because {_describe_problem(error)}"
 
         state = self._weights.gather_state()
         if not state:  # this is not the first rank
-            return
+            return ""
         module = self._module
         if self._is_sharded:
             module = self._build_empty()
             module.load_state_dict(state, assign=True)
 
+        problem = problem or self._save_checked(module, directory, inputs, expected)
+        if problem:
+            shutil.rmtree(directory)
+            directory.mkdir()
+            save_files(module, self._tokenizer, directory)  # the chain certifies these
+            (directory / MODEL_FILE).write_bytes(encode_state(state))
+        return problem
+
+    def _save_checked(self, module: Any, directory: Path, inputs: Mapping[str, Any], expected: Behaviour) -> str:
+        """Write a transformers model, and return why that fails or loads with other outputs, or an empty text."""
+        if self._is_sharded or any(weight.element_size() < 4 for weight in module.parameters()):
+            expected = replace(expected, tolerance=HALF_TOLERANCE)  # FSDP2 may compute in 16 bits
+
         try:
             saved = save_model(module, directory, self._tokenizer)
             check_folder(saved, lambda loaded: loaded(**move_batch(inputs, next(loaded.parameters()).device)), expected)
-        except UsageError as error:
-            raise UsageError(f"The model cannot be exported: {error}; change the model or its adapter.") from error
+        except Exception as error:  # the model's library may raise anything
+            return _describe_problem(error)
+        return ""
 
-    def _save_keras(self, directory: Path) -> None:
-        """Write the model without its optimizer, whose moments come from this site's data."""
+    def _save_keras(self, path: Path) -> None:
+        """Write the model without its optimizer, whose moments come from this site's data.
+
+        Raises:
+            UsageError: The model that Keras builds from its configuration has other outputs.
+        """
         model = self._module.get_model()
         model_copy = sys.modules["keras"].models.clone_model(model)
         if not model_copy.built:
             model_copy.build_from_config(model.get_build_config())
         model_copy.set_weights(model.get_weights())
-        model_copy.save(directory / "model.keras")
+        model_copy.save(path)
+
+        def observe_model(keras_model: Any) -> Behaviour:
+            return observe(nn.Module(), lambda _: keras_model(inputs, training=False))
+
+        try:
+            inputs, _ = build_seeded_batch(self._step.read_batch())
+            expected = observe_model(model)
+        except Exception:  # the model does not take seeded inputs, which says nothing against its copy
+            return
+
+        is_random = expected.describe_difference(observe_model(model)) is not None
+        difference = None if is_random else expected.describe_difference(observe_model(model_copy))
+        if difference:
+            raise UsageError(f"if Keras builds it from its get_config, {difference}")
 
     def _run(self, inputs: Mapping[str, Any]) -> Any:
         module = self._module
@@ -107,9 +152,11 @@ class Export:
 
         first_inputs: dict[str, Tensor] = {}
 
-        def remember_first(_module: nn.Module, _arguments: Any, inputs: dict[str, Any]) -> None:
-            if not first_inputs:
-                first_inputs.update(inputs)
+        def remember_first(module: Any, arguments: tuple[Any, ...], inputs: dict[str, Any]) -> None:
+            # Calls from inside ``generate`` lack the main input, and have a cache that the next call changes.
+            named_inputs = dict(zip([module.main_input_name], arguments, strict=False)) | inputs
+            if not first_inputs and named_inputs.get("past_key_values") is None and "encoder_outputs" not in inputs:
+                first_inputs.update(named_inputs)
 
         with self._module.register_forward_pre_hook(remember_first, with_kwargs=True):
             self._evaluate()
@@ -130,3 +177,10 @@ class Export:
         if not has_adapter(module):
             return empty_model
         return sys.modules["peft"].get_peft_model(empty_model, copy.deepcopy(module.active_peft_config))
+
+
+def _describe_problem(error: Exception) -> str:
+    """Return an error as a part of a sentence, on one line."""
+    if isinstance(error, FlobcError):
+        return str(error)
+    return f"its library fails ({textwrap.shorten(describe_origin(error), _MAX_PROBLEM_LENGTH)})"

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 import keras  # type: ignore[import-untyped]
+import numpy as np
 
 from flobc.errors import UsageError
 from flobc.learning.frameworks.script.batches import count_batch, count_examples
 from flobc.learning.frameworks.script.entry import is_python_ours, renew_generators
 from flobc.learning.frameworks.script.exchange import Exchange, Loop, Validation
 from flobc.learning.frameworks.script.keras_models import KerasModule, list_unseeded
+from flobc.learning.frameworks.script.seeded_outputs import ValidationStep
 from flobc.learning.task_api.dataset_seeds import restoring_defaults
 
 _SEED_BITS = 30
@@ -53,6 +56,12 @@ def _count_validation(inputs: Any) -> int:
     return count_batch(inputs) or count_examples(inputs, "validation")
 
 
+def _convert_first_rows(array: Any) -> Any:
+    """Return two rows of an array, a tensor or a table as a tensor, with the type of real numbers that ``fit`` uses."""
+    tensor = keras.ops.convert_to_tensor(array[:2] if keras.ops.is_tensor(array) else np.asarray(array[:2]))
+    return keras.ops.cast(tensor, keras.config.floatx()) if tensor.is_floating_point() else tensor
+
+
 class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
     def __init__(self, exchange: Exchange, training: Any, validation: Any) -> None:
         super().__init__()
@@ -77,6 +86,7 @@ class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
                 optimizers=[],
                 examples=self._num_training_examples,
                 evaluate=self._evaluate,
+                step=ValidationStep(self._read_inputs, partial(self.model, training=False)),
                 training_data=self._training,
                 validation_data=self._validation,
                 length=self.params["epochs"] * (self.params["steps"] or 0),
@@ -107,6 +117,14 @@ class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
         batches_per_step = getattr(self.model.optimizer, "gradient_accumulation_steps", None) or 1
         if self._num_batches % batches_per_step == 0:
             self._exchange.count_step()
+
+    def _read_inputs(self) -> Any:
+        """Return the model's inputs for a few validation examples, as tensors."""
+        inputs, _, _ = keras.utils.unpack_x_y_sample_weight(self._validation)
+        if _has_batches(inputs) or hasattr(inputs, "batch_sampler"):
+            batch = inputs[0] if isinstance(inputs, keras.utils.PyDataset) else next(iter(inputs))
+            inputs, _, _ = keras.utils.unpack_x_y_sample_weight(batch)
+        return keras.tree.map_structure(_convert_first_rows, inputs)
 
     def _evaluate(self) -> Validation:
         inputs, labels, weights = keras.utils.unpack_x_y_sample_weight(self._validation)

@@ -51,6 +51,11 @@ def list_layers(model: Any) -> list[Any]:
     return layers
 
 
+def name_layers(model: Any) -> dict[int, str]:
+    """Return a name for each layer by its id, such as ``Dense (layer 2)``, that is the same in every process."""
+    return {id(layer): f"{type(layer).__name__} (layer {number})" for number, layer in enumerate(list_layers(model))}
+
+
 def list_unseeded(model: Any) -> list[Any]:
     """Return the states of a model's generators that got no seed, and so drew one from Python's generator."""
     attributes = (value for layer in list_layers(model) for value in vars(layer).values())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import inspect
 from functools import partial
 from importlib import import_module
 from typing import Any
@@ -11,6 +12,7 @@ from flobc.errors import UsageError
 from flobc.learning.frameworks.pytorch.output_comparison import digest_unsaved
 from flobc.learning.frameworks.script.batches import count_batch, count_examples, count_validation
 from flobc.learning.frameworks.script.exchange import OWN_RANKS, Exchange, Loop, Validation
+from flobc.learning.frameworks.script.seeded_outputs import StepFinishedError, ValidationStep
 
 
 def join(exchange: Exchange, trainer: Any, *, training: Any = None, validation: Any = None) -> None:
@@ -68,6 +70,7 @@ class _Hooks:
                 optimizers=trainer.optimizers,
                 examples=examples,
                 evaluate=partial(_validate, import_module(self._package), trainer, loader),
+                step=ValidationStep(lambda: next(iter(loader)), partial(_run_step, trainer)),
                 training_data=trainer.train_dataloader,
                 validation_data=loader,
                 length=trainer.estimated_stepping_batches,
@@ -82,6 +85,21 @@ class _Hooks:
         if trainer.global_step != self._step:  # otherwise it only accumulates gradients
             self._step = trainer.global_step
             self._exchange.count_step()
+
+
+def _run_step(trainer: Any, batch: Any) -> None:
+    """Run the module's ``validation_step`` on a batch, until it logs its first metric."""
+
+    def stop(*_: Any, **__: Any) -> None:
+        raise StepFinishedError
+
+    module = copy.copy(trainer.lightning_module)
+    module.log = stop
+    module.log_dict = stop
+
+    batch = trainer.strategy.batch_to_device(trainer.precision_plugin.convert_input(batch))
+    takes_index = len(inspect.signature(module.validation_step).parameters) > 1
+    module.validation_step(*((batch, 0) if takes_index else (batch,)))
 
 
 def _validate(lightning: Any, trainer: Any, loader: Any) -> Validation:

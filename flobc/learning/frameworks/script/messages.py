@@ -45,8 +45,8 @@ class Description(Message):
         tensors: Those of ``ModelInfo``.
         embeddings: Those of ``ModelInfo``.
         files: Those of ``ModelInfo``.
-        constants: The digest of each number or array that the model holds, but its export would lack.
-        shared: The digests of the classes, constants and buffers that other sites may have to share.
+        has_own_format: Whether its library's format also holds what the state dict lacks.
+        shared: The digests of the classes, constants, buffers and outputs that other sites may have to share.
         missing: This site's summaries of the common values that their file lacks.
         examples: The number of training examples.
         trained: Digests of the first training examples.
@@ -58,7 +58,7 @@ class Description(Message):
     tensors: tuple[TensorInfo, ...]
     embeddings: tuple[str, ...]
     files: tuple[tuple[str, bytes], ...]
-    constants: dict[str, str]
+    has_own_format: bool
     shared: dict[str, bytes]
     missing: CommonValues
     examples: int
@@ -88,6 +88,7 @@ class Reply(Message):
         has_run_copy: After an evaluation: whether it has called a copy of the model.
         figures: After an evaluation: its metrics by name, with ``loss``.
         examples: After an evaluation: the number of its examples.
+        format_problem: After ``save_folder``: why the folder has only the weights, and not the library's format.
     """
 
     steps: int = 0
@@ -95,6 +96,7 @@ class Reply(Message):
     has_run_copy: bool = False
     figures: dict[str, float] = {}
     examples: int = 0
+    format_problem: str = ""
 
 
 M = TypeVar("M", bound=Message)

@@ -14,7 +14,8 @@ class Ranks:
 
     def __init__(self) -> None:
         self._count = distributed.get_world_size() if distributed.is_available() and distributed.is_initialized() else 1
-        self.is_first = self._count == 1 or distributed.get_rank() == 0
+        self.is_alone = self._count == 1
+        self.is_first = self.is_alone or distributed.get_rank() == 0
         # The script's own group may use NCCL, which keeps a GPU busy while it waits.
         self._group = distributed.new_group(backend="gloo") if self._count > 1 else None
 

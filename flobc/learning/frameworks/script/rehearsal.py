@@ -7,7 +7,7 @@ from itertools import chain
 
 import numpy as np
 
-from flobc.errors import UsageError
+from flobc.errors import DataError, UsageError
 from flobc.learning.frameworks.script.messages import Description, Reply
 from flobc.learning.task_api.capabilities import REHEARSAL_MOVE
 from flobc.learning.task_api.split_overlap import count_copies
@@ -50,7 +50,10 @@ def validate_evaluation(
         unchanged_metrics.append((description.metric or ACCURACY).name)
 
     for distance in (REHEARSAL_MOVE, _LARGE_MOVE):
-        moved_metrics = evaluate(move_weights(first, description, distance)).figures
+        try:
+            moved_metrics = evaluate(move_weights(first, description, distance)).figures
+        except DataError:  # such as for a negative variance; so the validation does read the weights
+            return
         unchanged_metrics = [
             metric
             for metric in unchanged_metrics

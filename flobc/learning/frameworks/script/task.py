@@ -43,7 +43,15 @@ from flobc.learning.frameworks.script.rehearsal import (
     validate_split,
 )
 from flobc.learning.task_api.capabilities import Suggestions
-from flobc.learning.task_api.model_constants import SAME_CLOCK, describe_disagreement, describe_other_clock
+from flobc.learning.task_api.model_constants import (
+    SAME_CLOCK,
+    describe_disagreement,
+    describe_other_function,
+    has_outputs,
+    list_doubts,
+    list_model_constants,
+    list_other_outputs,
+)
 from flobc.learning.task_api.model_files import describe_other_file, find_other_file
 from flobc.learning.task_api.model_spec import build_model_spec, list_without_constants
 from flobc.learning.task_api.stopping import get_max_steps, should_stop
@@ -66,6 +74,10 @@ _NO_AVERAGE = "The export and its metrics are those of the trained weights, not 
 _NO_FORMAT = (
     "The export is only a state dict. For a library's own format, such as a Lightning checkpoint, build the model as "
     f'the script does, call load_state_dict(safetensors.torch.load_file("{MODEL_FILE}")), and save it.'
+)
+_FAILED_FORMAT = (
+    "The model of {script} cannot be written in its library's format: {problem}. So the export has only the weights, "
+    f"in {MODEL_FILE}; build the model as the script does, and load them (`flobc docs scripts the-export`)."
 )
 _PLACEHOLDER = re.compile(r"\{(data|index|count|role|seed)\}")
 _NEEDS_RANKS = re.compile(r"\b(RANK|LOCAL_RANK|WORLD_SIZE|MASTER_ADDR|MASTER_PORT)\b|process group has not been init")
@@ -305,7 +317,7 @@ class ScriptTask:
         """Try the export, the validation and the split of the data. Warn of random constants.
 
         Raises:
-            UsageError: One of the three would give wrong results.
+            UsageError: The validation or the split would give wrong results.
         """
         first_vector = self._read_first_vector()
         with tempfile.TemporaryDirectory() as folder:
@@ -316,19 +328,19 @@ class ScriptTask:
         self._compare_roles()
 
     def _warn_of_random_constants(self) -> None:
-        """Warn if values outside the model's state dict differ when the script runs with another seed."""
-        constants = self._describe().constants
-        if not constants:
+        """Warn if the same weights give other outputs when the script runs with another seed."""
+        description = self._describe()
+        if description.has_own_format or not has_outputs(description.shared):
             return
 
         reseeded_description, _ = self._seed_by_parameter()
-        random_names = _list_differences(constants, reseeded_description.constants)
-        if random_names:
+        layers = list_other_outputs(description.shared, reseeded_description.shared)
+        if layers:
             logger.warning(
-                "An export of %s will be incomplete, and sites may compute with different models, because these are "
-                "random: %s. Keep them in the state dict with register_buffer.",
+                "An export of %s will be incomplete: with another seed, the same weights give other outputs, first in "
+                "%s. Keep random constants in the state dict with register_buffer.",
                 self.name,
-                ", ".join(random_names[:4]),
+                layers[0],
             )
 
     def _compare_roles(self) -> None:
@@ -563,7 +575,7 @@ class ScriptTask:
 
     def encode_model(self, vector: Vector, model: ModelSpec) -> bytes:
         """Return the model's state dict as a safetensors file."""
-        with self._saving(Request(action="save_file"), vector, model) as folder:
+        with self._saving(Request(action="save_file"), vector, model) as (folder, _):
             return (folder / MODEL_FILE).read_bytes()
 
     def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
@@ -573,10 +585,18 @@ class ScriptTask:
             UsageError: The script's model has other tensors or files than the chain's.
         """
         limitations = [_NO_AVERAGE]
-        with self._saving(Request(action="save_folder"), vector, model) as folder:
+        with self._saving(Request(action="save_folder"), vector, model) as (folder, reply):
             shutil.copytree(folder, directory, dirs_exist_ok=True)
-            if list(folder.iterdir()) == [folder / MODEL_FILE]:
+            if reply.format_problem:
+                limitations.append(_FAILED_FORMAT.format(script=self.name, problem=reply.format_problem))
+                self._warn_once(limitations[-1])
+            elif list(folder.iterdir()) == [folder / MODEL_FILE]:
                 limitations.append(_NO_FORMAT)
+
+        subjects = f"the model that {self.name} builds for this export and the chain's model"
+        if sentence := describe_other_function(subjects, self._describe().shared, list_model_constants(model)):
+            limitations.append(sentence)
+            self._warn_once(sentence)
 
         with (directory / "README.md").open("a", encoding="utf-8") as card:  # the model card continues this file
             print("\n## What this export lacks", *limitations, sep="\n\n", file=card)
@@ -588,8 +608,8 @@ class ScriptTask:
             raise UsageError(describe_other_file(differing_file))
 
     @contextmanager
-    def _saving(self, request: Request, vector: Vector, model: ModelSpec) -> Iterator[Path]:
-        """Context manager: let the script export ``vector``, yield the folder with the files, and delete it afterwards.
+    def _saving(self, request: Request, vector: Vector, model: ModelSpec) -> Iterator[tuple[Path, Reply]]:
+        """Context manager: let the script export ``vector``, yield its folder and its reply, and delete the folder.
 
         Raise UsageError if the script's tensors differ from those of ``model``.
         """
@@ -603,9 +623,9 @@ class ScriptTask:
                 f"The tensor {differing_tensor} of {self.name} differs from the chain's; use the chain's model."
             )
 
-        with self._requesting(self._get_own_node(), request, vector) as (process, _):
+        with self._requesting(self._get_own_node(), request, vector) as (process, reply):
             try:
-                yield process.folder / EXPORT
+                yield process.folder / EXPORT, reply
             finally:
                 shutil.rmtree(process.folder / EXPORT)
 
@@ -729,7 +749,7 @@ class ScriptTask:
     def _validate_same_model(self, node: _Node, description: Description, first_description: Description) -> None:
         """Raise UsageError unless a node's script has built the same model as the first script.
 
-        Differences in the loop's length, or in values outside the state dict, only cause a warning.
+        Differences in the loop's length, in names of categories or in outputs only cause a warning.
         """
         self._require_common(description)
 
@@ -740,7 +760,7 @@ class ScriptTask:
             self._name_node(node), description.shared, agreed_constants, is_script=True
         ):
             raise UsageError(sentence)
-        if sentence := describe_other_clock(self.name, description.shared, agreed_constants):
+        for sentence in list_doubts(self.name, description.shared, agreed_constants):
             self._warn_once(sentence)
 
         differing_tensor = _find_difference(description.tensors, first_description.tensors)
@@ -756,14 +776,6 @@ class ScriptTask:
             raise UsageError(
                 f"The file {differing_files[0]} of {self._name_node(node)} differs from that of the chain's model; "
                 "use the same tokenizer, chat template and adapter configuration for all data."
-            )
-
-        differing_constants = _list_differences(description.constants, first_description.constants)
-        if differing_constants:
-            self._warn_once(
-                f"The copies of {self.name} have different values in {', '.join(differing_constants[:4])}, which no "
-                "export holds. If the outputs depend on them, each site computes another model; take such values from "
-                "flobc.common_statistics."
             )
 
     def _start(self, node: _Node, seeding: Seeding) -> tuple[ScriptProcess, Description]:

@@ -16,6 +16,7 @@ from flobc.learning.frameworks.script.batches import count_batch, count_examples
 from flobc.learning.frameworks.script.exchange import Exchange, Loop, Validation
 from flobc.learning.frameworks.script.optimizers import Stages
 from flobc.learning.frameworks.script.overwrites import unwrap_optimizer
+from flobc.learning.frameworks.script.seeded_outputs import ValidationStep
 from flobc.learning.frameworks.script.weights import unwrap
 
 
@@ -53,6 +54,7 @@ def join(
             optimizers=[torch_optimizer],
             examples=count_examples(training, "training"),
             evaluate=partial(_evaluate, measure, validation),
+            step=ValidationStep(lambda: next(iter(validation)), measure),
             training_data=training,
             validation_data=validation,
             length=length_hint(training) if hasattr(training, "sampler") else None,

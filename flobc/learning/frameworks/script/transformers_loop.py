@@ -9,6 +9,7 @@ from transformers import TrainerCallback, TrainingArguments
 from flobc.errors import UsageError
 from flobc.learning.frameworks.script.batches import count_examples
 from flobc.learning.frameworks.script.exchange import Exchange, Loop, Validation
+from flobc.learning.frameworks.script.seeded_outputs import ValidationStep
 
 _DEFAULT_SEED = (
     f"The script's Trainer has its default seed {TrainingArguments.seed}, so dropout and other noise are known, and "
@@ -42,6 +43,11 @@ def join(
         vars(trainer.control).update(saved_control)
         return Validation(metrics, weight=num_validation_examples, examples=num_validation_examples)
 
+    step = ValidationStep(
+        read_batch=lambda: next(iter(trainer.get_eval_dataloader(validation))),
+        run=lambda batch: trainer.prediction_step(trainer.model, batch, prediction_loss_only=True),
+    )
+
     class FederationCallback(TrainerCallback):
         def on_train_begin(self, *_: Any, **__: Any) -> None:
             exchange.begin(
@@ -50,6 +56,7 @@ def join(
                     optimizers=[trainer.optimizer],
                     examples=num_training_examples,
                     evaluate=evaluate,
+                    step=step,
                     training_data=trainer.train_dataset,
                     validation_data=validation_data,
                     length=trainer.state.max_steps,

@@ -5,6 +5,7 @@ A rank holds only one whole tensor at a time, so a model need not fit into the m
 
 from __future__ import annotations
 
+import math
 import sys
 from contextlib import nullcontext
 from functools import cache
@@ -183,6 +184,25 @@ class Weights:
             values = torch.from_numpy(array)
             self._ranks.share_tensor(values)
             _assign(state[tensor.name], values)
+
+    @torch.no_grad()
+    def fill_seeded(self) -> None:
+        """Give all exchanged tensors values that depend only on their shapes, until the next ``load``.
+
+        Matrices keep the scale of their inputs, so that a difference neither fades nor grows. Vectors are positive,
+        because they may be variances.
+        """
+        state = self._list_tensors()
+        generator = np.random.default_rng(0)
+        for tensor, _, _ in self.info.layout:
+            values = generator.random(tensor.shape, np.float32)
+            if len(tensor.shape) > 1 and tensor.kind == "train":
+                values = (values - 0.5) * math.sqrt(12 / max(1, math.prod(tensor.shape[1:])))
+            elif tensor.name.endswith(("bias", "mean")):
+                values = values / 10
+            else:
+                values = values + 0.5
+            _assign(state[tensor.name], torch.as_tensor(values))
 
     def store(self, path: Path, *, is_trained: bool) -> None:
         """Write the vector to the first rank's file.

@@ -1,0 +1,61 @@
+"""Finds the names that a model gives to the rows and columns of its weights. No output shows what a row stands for."""
+
+from __future__ import annotations
+
+import os
+from argparse import Namespace
+from collections.abc import Iterator, Mapping
+from numbers import Integral
+from typing import Any
+
+from torch import nn
+
+from flobc.learning.frameworks.script.keras_models import KerasModule, list_layers, name_layers
+from flobc.learning.task_api.model_constants import NAMES, digest_text
+
+_MAX_DEPTH = 4
+"""pytorch-forecasting keeps categories two levels below ``hparams``. The limit also ends cycles."""
+
+
+def digest_category_names(module: nn.Module) -> dict[str, bytes]:
+    """Return a digest of each list of names in the layers' hyperparameters and attributes, as ``ModelInfo.constants``.
+
+    A list counts if a weight has a row or a column for each name, with or without one more for unknown names. Others,
+    such as the names of a site's series, may differ between sites.
+    """
+    sizes = {size - spare for weight in module.parameters() for size in weight.shape for spare in (0, 1)}
+    layers = dict(module.named_modules())
+    if isinstance(module, KerasModule):
+        names = name_layers(module.get_model())
+        layers = {names[id(layer)]: layer for layer in list_layers(module.get_model())}
+
+    digests = {}
+    for path, layer in layers.items():
+        attributes = {name: value for name, value in vars(layer).items() if not name.startswith("_")}
+        attributes["hparams"] = getattr(layer, "hparams", None)
+        for place, categories in _find_names(path, attributes, _MAX_DEPTH):
+            if len(categories) > 1 and len(categories) in sizes:
+                digests[NAMES + place] = digest_text(repr(categories))
+    return digests
+
+
+def _find_names(path: str, value: Any, depth: int) -> Iterator[tuple[str, list[str]]]:
+    """Yield each list of texts, and each map from names to consecutive numbers, with its path and in its order."""
+    if isinstance(value, Namespace):
+        value = vars(value)
+
+    if isinstance(value, list | tuple) and all(isinstance(each, str) for each in value):
+        if not any(map(os.path.exists, value)):  # each site has its own files
+            yield path, [str(each) for each in value]
+    elif isinstance(value, Mapping) and _is_numbering(list(value.values())):
+        yield path, [str(name) for name in sorted(value, key=value.__getitem__)]
+    elif isinstance(value, Mapping) and depth:
+        for key, part in value.items():
+            yield from _find_names(f"{path}.{key}".lstrip("."), part, depth - 1)
+
+
+def _is_numbering(numbers: list[Any]) -> bool:
+    if not numbers or not all(isinstance(each, Integral) and not isinstance(each, bool) for each in numbers):
+        return False
+    first = min(numbers)
+    return first in (0, 1) and sorted(numbers) == list(range(first, first + len(numbers)))

@@ -1,0 +1,195 @@
+"""What a script's model computes with seeded weights and a seeded batch. Sites compare these outputs (ADR 119).
+
+Theory of operation: a constant can hide in any attribute, closure or global variable, but it matters only if it changes
+an output. So each script fills its model and a batch of the usual form with the same seeded numbers, runs its own
+validation step, and reduces the outputs of some layers to eight sums each. No value of the site's data enters them.
+"""
+
+from __future__ import annotations
+
+import copy
+import logging
+from collections.abc import Callable, Iterator, Mapping, MutableMapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+import torch
+from torch import Tensor, nn
+from torch.nn.modules.module import register_module_forward_hook
+
+from flobc.errors import describe_origin
+from flobc.learning.frameworks.pytorch.determinism import own_randomness
+from flobc.learning.frameworks.pytorch.model_factory import is_of_keras
+from flobc.learning.frameworks.pytorch.output_comparison import list_tensors
+from flobc.learning.frameworks.script.batches import count_batch
+from flobc.learning.frameworks.script.keras_models import KerasModule, name_layers
+from flobc.learning.task_api.model_constants import NUM_SUMS, digest_text, encode_outputs
+
+logger = logging.getLogger(__name__)
+
+_SEED = 0x0E7B
+_NUM_EXAMPLES = 2
+"""One example would lose its dimension in models that squeeze their outputs."""
+_NUM_FIRST_LAYERS = 8
+"""Scaling usually happens in the first layers, and the message should name the right one."""
+_NUM_LATER_LAYERS = 8
+"""These are spread over the rest, because a difference can fade in a deep model. Each is an entry of the genesis."""
+_BYTE_VALUES = 256
+
+Sums = npt.NDArray[np.float64]
+
+
+@dataclass(frozen=True)
+class ValidationStep:
+    """How a library runs the model on one batch, without the script's callbacks.
+
+    Attributes:
+        read_batch: Returns the first validation batch. Only its structure, shapes and types are used.
+        run: Runs the model on such a batch.
+    """
+
+    read_batch: Callable[[], Any]
+    run: Callable[[Any], object]
+
+
+class StepFinishedError(Exception):
+    """Ends a validation step once the model has run, before metrics and loggers see the seeded batch."""
+
+
+def list_seeded_outputs(module: nn.Module, step: ValidationStep) -> dict[str, bytes]:
+    """Return the outputs of some layers for a seeded batch, as entries of ``ModelInfo.constants``.
+
+    The module must have seeded weights, and be in evaluation mode. The result is empty if no such batch can be built.
+    It lacks the layers whose outputs are random, and those after an error.
+    """
+    try:
+        batch, form = build_seeded_batch(step.read_batch())
+    except Exception as error:  # the script's own loader runs here; its validation gives the better message
+        logger.info("The model's outputs cannot be compared between sites (%s).", describe_origin(error))
+        return {}
+
+    first = _record(module, step, batch, seed=0)
+    second = _record(module, step, batch, seed=1)
+    names = [name for name in first if name in second and np.array_equal(first[name], second[name])]
+
+    later_names = names[_NUM_FIRST_LAYERS:]
+    stride = len(later_names) // _NUM_LATER_LAYERS + 1
+    chosen_names = names[:_NUM_FIRST_LAYERS] + later_names[::-stride][::-1]  # with the last layer
+    return dict(encode_outputs(name, form, first[name]) for name in chosen_names)
+
+
+def build_seeded_batch(batch: Any) -> tuple[Any, str]:
+    """Return a batch of the same form with seeded values, and a short digest of that form.
+
+    Real numbers lie between 0 and 1, which suits most losses. Integers are 0, because any other index may be invalid.
+
+    Raises:
+        TypeError: The batch holds an object whose values cannot be replaced, such as a graph.
+    """
+    num_examples = count_batch(batch)
+    generator = np.random.default_rng(_SEED)
+    forms = []
+
+    def replace(part: Any) -> Any:
+        if isinstance(part, MutableMapping):
+            seeded = copy.copy(part)
+            seeded.update({key: replace(value) for key, value in part.items()})
+            return seeded
+        if isinstance(part, list | tuple):
+            is_per_example = len(part) == num_examples and all(isinstance(each, str | Mapping) for each in part)
+            items = [replace(each) for each in ([part[0]] * _NUM_EXAMPLES if is_per_example else part)]
+            return type(part)(*items) if hasattr(part, "_fields") else type(part)(items)
+        if part is None or isinstance(part, str | int | float):
+            return type(part)()
+        if not isinstance(part, Tensor | np.ndarray):
+            raise TypeError(f"a batch holds a {type(part).__name__}")
+
+        shape = (_NUM_EXAMPLES, *part.shape[1:]) if part.shape[:1] == (num_examples,) else tuple(part.shape)
+        forms.append((shape, str(part.dtype)))
+        values = _draw(generator, shape, str(part.dtype))
+        return torch.as_tensor(values).to(part) if isinstance(part, Tensor) else values.astype(part.dtype)
+
+    seeded_batch = replace(batch)
+    return seeded_batch, digest_text(repr(forms)).hex()[:8]
+
+
+def _draw(generator: np.random.Generator, shape: tuple[int, ...], dtype: str) -> npt.NDArray[Any]:
+    if dtype.endswith("uint8"):  # pixels
+        return generator.integers(_BYTE_VALUES, size=shape)
+    if "int" in dtype:
+        return np.zeros(shape, np.int64)
+    return np.ones(shape, bool) if "bool" in dtype else generator.random(shape)
+
+
+def _record(module: nn.Module, step: ValidationStep, batch: Any, seed: int) -> dict[str, Sums]:
+    """Run the step, and return the sums of each layer's first output, in the order in which the layers have ended."""
+    root = module.get_model() if isinstance(module, KerasModule) else module
+    names = name_layers(root) if is_of_keras(root) else {id(layer): path for path, layer in root.named_modules()}
+    sums: dict[str, Sums] = {}
+
+    def note(layer: nn.Module, _inputs: Any, outputs: Any) -> None:
+        # A loss may have a site's own class weights, which change no prediction.
+        if id(layer) in names and not _is_loss_or_metric(layer):
+            values = [each.detach().reshape(-1) for each in list_tensors(outputs) if each.is_floating_point()]
+            if values:
+                sums.setdefault(names[id(layer)] or "the model", _sum(values))
+        if layer is root:
+            raise StepFinishedError
+
+    with ExitStack() as stack:
+        stack.enter_context(_restoring_attributes(module))
+        stack.enter_context(own_randomness(seed))
+        stack.enter_context(_computing_exactly())
+        stack.enter_context(register_module_forward_hook(note))
+        try:
+            step.run(copy.deepcopy(batch))  # some models write to their inputs
+        except StepFinishedError:
+            pass
+        except Exception as error:  # the seeded batch may be invalid for this model, which does not harm the training
+            logger.info("Only %d layers are compared between sites (%s).", len(sums), describe_origin(error))
+    return sums
+
+
+def _is_loss_or_metric(layer: nn.Module) -> bool:
+    return any(kind.__name__.endswith(("Loss", "Metric")) for kind in type(layer).__mro__)
+
+
+def _sum(outputs: list[Tensor]) -> Sums:
+    """Return sums of all outputs with seeded factors, (NUM_SUMS,). A change of any output changes each of them."""
+    values = np.concatenate([each.cpu().double().numpy() for each in outputs])
+    values = np.arcsinh(np.nan_to_num(values, posinf=0, neginf=0))  # so that a huge number does not hide the others
+    generator = np.random.default_rng(_SEED)
+    return np.array([generator.standard_normal(len(values)) @ values for _ in range(NUM_SUMS)])
+
+
+@contextmanager
+def _restoring_attributes(module: nn.Module) -> Iterator[None]:
+    """Context manager: undo what the step leaves in the layers, such as a hidden state or a list of results."""
+    attributes = {layer: dict(vars(layer)) for layer in module.modules()}
+    lists = [(each, list(each)) for values in attributes.values() for each in values.values() if type(each) is list]
+    yield
+
+    for layer, values in attributes.items():
+        vars(layer).clear()
+        vars(layer).update(values)
+        if any(kind.__module__ == "torchmetrics.metric" for kind in type(layer).__mro__):
+            layer.reset()  # type: ignore[operator]  # it adds to its tensors in place
+    for own_list, items in lists:
+        own_list[:] = items
+
+
+@contextmanager
+def _computing_exactly() -> Iterator[None]:
+    """Context manager: compute without the compiler, and without TF32, with which a GPU rounds to three digits."""
+    precision = torch.get_float32_matmul_precision()
+    allows_tf32 = torch.backends.cudnn.allow_tf32
+    torch.set_float32_matmul_precision("highest")
+    torch.backends.cudnn.allow_tf32 = False
+    with torch.compiler.set_stance("force_eager"):
+        yield
+
+    torch.set_float32_matmul_precision(precision)
+    torch.backends.cudnn.allow_tf32 = allows_tf32

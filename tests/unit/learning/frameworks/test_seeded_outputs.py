@@ -1,0 +1,124 @@
+"""Sites compare what their models compute, and the names of categories and columns, without any of their data."""
+
+from functools import partial
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+import torch
+from torch import nn
+from torchmetrics import MeanSquaredError
+
+from flobc import DataError, common_statistics
+from flobc.learning.frameworks.pytorch.output_comparison import digest_unsaved
+from flobc.learning.frameworks.script import common_values
+from flobc.learning.frameworks.script.category_names import digest_category_names
+from flobc.learning.frameworks.script.ranks import Ranks
+from flobc.learning.frameworks.script.seeded_outputs import ValidationStep, build_seeded_batch, list_seeded_outputs
+from flobc.learning.frameworks.script.weights import Weights
+from flobc.learning.task_api.model_constants import has_outputs, list_other_outputs
+
+
+class Apply(nn.Module):
+    def __init__(self, function):
+        super().__init__()
+        self.function = function
+
+    def forward(self, rows):
+        return self.function(rows)
+
+
+def observe(function, num_rows=5, depth=1, place=0):
+    """Return the outputs of a new model, with new weights and data, that applies ``function`` at one place."""
+    layers = [layer for _ in range(depth) for layer in (nn.Linear(4, 4), nn.BatchNorm1d(4), nn.Tanh())]
+    model = nn.Sequential(*layers[:place], Apply(function), *layers[place:]).eval()
+    Weights(model, Ranks()).fill_seeded()
+    with torch.no_grad():
+        return list_seeded_outputs(model, ValidationStep(partial(torch.randn, num_rows, 4), model))
+
+
+def test_neither_data_nor_weights_nor_rounding_count():
+    ours = observe(lambda rows: rows, depth=30)
+    theirs = observe(lambda rows: rows * (1 + 1e-6), num_rows=3, depth=30)
+    assert 8 < len(ours) <= 16
+    assert ours.keys() == theirs.keys()
+    assert list_other_outputs(ours, theirs) == []
+
+
+@pytest.mark.parametrize("place", [0, 4, 89])
+def test_a_constant_in_a_closure_shows_at_its_layer_or_soon_after(place):
+    shift = torch.tensor([0, 0, 0.2, 0])
+    ours = observe(lambda rows: rows, depth=30, place=place)
+    theirs = observe(lambda rows: rows - shift, depth=30, place=place)
+    assert list_other_outputs(ours, theirs)[0] in (str(place), "the model")
+
+
+def test_random_outputs_are_not_compared():
+    outputs = observe(lambda rows: rows + torch.rand(()) + np.random.default_rng().random(), place=1)
+    assert [name.split()[2] for name in outputs] == ["0"]
+
+
+def test_a_model_that_refuses_the_seeded_batch_keeps_its_earlier_layers():
+    assert len(observe(lambda rows: rows[4], place=2)) == 2
+
+
+def test_a_batch_keeps_its_form_and_none_of_its_values():
+    batch = {"image": torch.full((5, 3), 7.0), "id": ["patient"] * 5, "more": (torch.full((5,), 7), 7.5, None)}
+    seeded, form = build_seeded_batch(batch)
+    assert seeded["image"].shape == (2, 3)
+    assert seeded["image"].max() < 1
+    assert (seeded["id"], seeded["more"][0].tolist(), seeded["more"][1:]) == (["", ""], [0, 0], (0, None))
+    assert form != build_seeded_batch(batch | {"image": torch.ones(5, 4)})[1]
+
+    model = nn.Linear(1, 1)
+    assert not has_outputs(list_seeded_outputs(model, ValidationStep(SimpleNamespace, model)))
+
+
+def test_the_step_leaves_nothing_in_the_model():
+    class Error(MeanSquaredError):
+        pass
+
+    model = nn.Sequential(nn.Linear(2, 2))
+    model.results = []
+    model.error = Error()
+
+    def run(rows):
+        model.hidden = model[0](rows)
+        model.results.append(model.error(model.hidden, rows))
+
+    assert len(list_seeded_outputs(model, ValidationStep(partial(torch.ones, 3, 2), run))) == 1
+    assert (model.results, hasattr(model, "hidden"), model.error.update_count) == ([], False, 0)
+
+    run(torch.ones(3, 2))
+    assert not [name for name in digest_unsaved(model, with_floats=True) if name.startswith("error")]
+
+
+def test_only_names_that_have_a_row_of_weights_are_compared():
+    def digest(**hparams):
+        model = nn.Embedding(3, 8)
+        model.hparams = hparams
+        return digest_category_names(model)
+
+    assert digest(kinds={"a": 0, "b": 1, "c": 2}) == digest(kinds=["a", "b", "c"]) != digest(kinds=["b", "a", "c"])
+    assert digest(series=list("abcde"), sizes={"a": 3, "b": 8}, files=[__file__] * 3) == {}
+
+
+def test_invalid_order_of_columns(tmp_path, monkeypatch):
+    class Table(np.ndarray):
+        columns = ("age", "dose")
+
+    monkeypatch.setattr("__main__.__file__", str(tmp_path / "a.py"), raising=False)
+    monkeypatch.setattr(common_values, "missing", common_values.CommonValues())
+    table = np.arange(40.0).reshape(20, 2).view(Table)
+    common_statistics("inputs", table)
+    first_site = common_values.missing.model_copy(deep=True)
+    common_values.add_pooled(tmp_path / "a.common.json", [first_site])
+
+    table.columns = ("dose", "age")
+    with pytest.raises(DataError, match=r"Column 1 of inputs differs here and in a\.common\.json: 'dose' and 'age'"):
+        common_statistics("inputs", table)
+
+    second_site = first_site.model_copy(deep=True)
+    second_site.statistics["inputs"].columns.reverse()
+    with pytest.raises(DataError, match="Column 1 of inputs differs between the sites"):
+        common_values.add_pooled(tmp_path / "b.common.json", [first_site, second_site])
