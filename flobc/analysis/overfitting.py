@@ -75,9 +75,10 @@ def list_overfitting_advice(blocks: Sequence[Block], best_height: int) -> list[s
     first, best, last = map(read_losses, (blocks[0], block_after_best, blocks[-1]))
     if first is None or best is None or last is None or not _is_clear_rise(first, best, last):
         return []
+    # The text names no cause. Overfitting would need a falling training loss, and blocks have none.
     return [
-        f"{_compare(best, last)}, so the last model may overfit. flobc model export --height best writes the "
-        "earlier one."
+        f"{_compare(best, last)}, so the last models fit their data worse. flobc model export --height best writes "
+        "the earlier one."
     ]
 
 

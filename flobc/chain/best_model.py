@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import math
+from collections.abc import Iterator, Mapping
 from itertools import pairwise
 
 from flobc.chain.readers import ChainReader
+from flobc.chain.round_observers import TestReport
 from flobc.errors import DataError
 from flobc.protocol.best_model import BestModel, choose_best, get_monitored
 from flobc.protocol.blocks import CertifiedHeader, compute_header_digest
+from flobc.protocol.chain_metric import ChainMetric
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import SCORE_ONE
 
@@ -65,6 +68,13 @@ def _read_headers(reader: ChainReader) -> Iterator[CertifiedHeader]:
             page = [reader.require_block(height)]
         yield from (block.certified_header for block in page)
         height += len(page)
+
+
+def list_better_tested(tests: Mapping[int, TestReport], best: BestModel, metric: ChainMetric) -> list[int]:
+    """Return the heights of the models that a run's ``tests`` have found better than the validators' best one."""
+    sign = 1 if metric.higher_is_better else -1
+    merits = {height: sign * test.values[metric.name] for height, test in tests.items() if metric.name in test.values}
+    return [height for height, merit in merits.items() if merit > merits.get(best.height, math.inf)]
 
 
 def describe_best(best: BestModel, metric: str, newest: int) -> str:

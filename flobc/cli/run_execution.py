@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from flobc.adapters.filesystem.directory_locks import find_holder, validate_unused
 from flobc.analysis.convergence import describe_convergence
 from flobc.analysis.directory_commands import find_commands
+from flobc.analysis.idle_updates import describe_idle_updates
 from flobc.analysis.problem_notices import list_sentences
 from flobc.analysis.sample_masks import MASKS, SampleMasks, save_masks
 from flobc.analysis.site_table import describe_cells, list_cells
@@ -217,11 +218,14 @@ def write_results_page(result: RunResult, root: Path, compare_alone: bool) -> li
 def list_warnings(result: RunResult) -> list[str]:
     """Return the warnings to print at the end of a run.
 
-    If updates were scored but none was accepted, the only warning says what to try. Otherwise, the warnings are the
+    If the updates change nothing, or all were found harmful, the only warning says what to try. Otherwise, the warnings are the
     notices about the last rounds and the advice about the model.
     """
+    if idle_advice := describe_idle_updates(result.state.params, result.blocks):
+        return [idle_advice]
+
     reasons = {decision.reason for block in result.blocks for decision in block.body.decisions if decision.is_scored}
-    if not reasons or Reason.ACCEPTED in reasons:
+    if Reason.ACCEPTED in reasons or reasons.isdisjoint((Reason.LOW_SCORE, Reason.BACKSTOP, Reason.NOT_UNMASKED)):
         annotations = Annotations(result.names, is_run=True, sites=result.site_nodes)
         return [*list_sentences(result.list_notices(), annotations), *result.advice]
 
@@ -335,9 +339,12 @@ def show_result(
     if result.has_converged:
         yield "converged", describe_convergence(height, find_commands(result.directory), Annotations(rounds=height))
     # While the model still improves, the newest one is the one to take.
-    if result.best is not None and result.best.height + 1 < height:
+    if result.best is not None and result.best.height + 1 < height and height not in result.better_tested:
         best = describe_best(result.best, settings.monitor, height)
-        yield "best model", f"{best}; flobc model export --height best writes it"
+        yield (
+            "validators' choice" if result.better_tested else "best model",
+            f"{best}; flobc model export --height best writes it",
+        )
 
     yield "privacy", describe_privacy(settings, summary)
     yield "directory", result.directory

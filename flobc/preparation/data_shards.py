@@ -33,6 +33,7 @@ from flobc.learning.data.task_uri import PREFIX, parse_data_name, resolve
 from flobc.learning.data.unusual_sites import advise_known_to_differ, compute_site_statistics, find_unusual_sites
 from flobc.learning.task_api.capabilities import FileReadingTask, NotingTask, PartitionedTask, has_capability
 from flobc.learning.task_api.common_examples import CommonExamples, build_common_examples, has_classes
+from flobc.learning.task_api.small_shards import describe_small_shards
 from flobc.learning.task_api.task import DataSource, Examples, Indices, Splits, Task, Vector
 from flobc.learning.task_api.validation_budget import describe_sample, get_sample_size
 from flobc.node.seeds import derive_seed
@@ -200,6 +201,18 @@ class Shards:
 def get_groups(shards: Sequence[Examples]) -> list[list[str]]:
     """Return the names of the groups in each shard, or nothing if the data is not divided by groups."""
     return shards.groups if isinstance(shards, LazyShards) else []
+
+
+def warn_of_small_shards(shards: Shards, genesis: Genesis) -> None:
+    """Warn if the model has BatchNorm, and a trainer or a validator has too few examples for it."""
+    sizes = {
+        f"{part} shard {index}": len(rows)
+        for part, group in (("training", shards.trainers), ("validation", shards.validators))
+        if isinstance(group, LazyShards)
+        for index, rows in enumerate(group.rows)
+    }
+    if warning := describe_small_shards((tensor.kind for tensor in genesis.model.tensors), sizes):
+        logger.warning("%s", warning)
 
 
 def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards, genesis: Genesis) -> list[str]:

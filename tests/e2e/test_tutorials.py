@@ -62,7 +62,7 @@ def test_most_hospitals_are_better_together_and_the_report_shows_all(tmp_path):
     run = find_outcome(outcomes, "flobc run")
     assert read_metric(run, "roc_auc") > 0.85
     assert "does not fit" not in run.output
-    assert "the last model may overfit" in run.output
+    assert "so the last models fit their data worse" in run.output
 
     results = json.loads((run.folder / "report" / "report.json").read_text())["sites"]["results"]
     losses = {(row["site"], row["model"]): row["values"]["loss"] for row in results}

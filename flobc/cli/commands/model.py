@@ -16,12 +16,12 @@ import click
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.analysis.site_table import read_block_measurements
-from flobc.chain.best_model import describe_best, find_best
+from flobc.chain.best_model import describe_best, find_best, list_better_tested
 from flobc.chain.named_code import require_named_task
 from flobc.chain.offchain_metadata import load_sites
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.decryption_keys import attach_decryption_keys
-from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
+from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings, load_tests
 from flobc.chain.verification import require_chain_id
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options, require_height
 from flobc.cli.click_extensions import Group, argument, bundle, flag, option
@@ -59,6 +59,7 @@ from flobc.ops.polling import wait_until
 from flobc.preparation.data_shards import find_source
 from flobc.preparation.genesis_builder import validate_same_model
 from flobc.preparation.stored_encoding import find_encoding_for_export, has_changed, restore_encoding
+from flobc.protocol.best_model import get_monitored
 from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis
 
@@ -159,10 +160,17 @@ def choose_height(reader: ChainReader, height: Height, root: Path | None, consol
         return height
 
     metric = "loss"
+    tests = {}
     if root is not None and is_run_directory(root):
         metric = load_settings(root, reader.genesis.params).monitor
+        tests = load_tests(root)
+
     best = find_best(reader, metric)
-    console.say(f"The best model has {describe_best(best, metric, reader.height)}.")
+    console.say(f"The validators' choice has {describe_best(best, metric, reader.height)}.")
+    if reader.height in list_better_tested(tests, best, get_monitored(reader.genesis, metric)):
+        console.warn(
+            f"The last model, which no validator has measured, has a better test {metric}; leave out --height for it."
+        )
     if reader.first > 1 and reader.read_kept_best() is None:
         console.warn(f"The blocks before {reader.first} are not here, so their models were not compared; ask a ledger.")
     return best.height

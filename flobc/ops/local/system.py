@@ -70,7 +70,7 @@ from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import start_kafka
 from flobc.ops.local.launcher import HOST, Launch, start_together, stop_processes
 from flobc.ops.local.redis import start_redis
-from flobc.preparation.data_shards import build_shards
+from flobc.preparation.data_shards import build_shards, warn_of_small_shards
 from flobc.preparation.genesis_builder import RequireRoom, prepare_chain, state_budget
 from flobc.preparation.member_names import NO_NAMES, GivenNames
 from flobc.preparation.resolve import note_codec_reason
@@ -153,6 +153,8 @@ def create_system(
     trainers = tuple(ensure_key(root, "trainer", index) for index in range(settings.trainers))
     validators = tuple(ensure_key(root, "validator", index) for index in range(settings.validators))
     prepared = prepare_chain(settings, task, (trainers, validators), shards, names, require_room=require_room)
+    if shards is not None:
+        warn_of_small_shards(shards, prepared.genesis)
 
     save_sites(root, () if shards is None else list_sites(prepared, shards))
     if shards is not None and (sizes := shards.count_examples()) is not None:

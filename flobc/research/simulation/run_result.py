@@ -15,10 +15,12 @@ import numpy.typing as npt
 
 from flobc.analysis.absences import compute_attendance
 from flobc.analysis.contribution_statement import describe_contribution, describe_range, read_statement
+from flobc.analysis.idle_updates import describe_idle_updates
 from flobc.analysis.overfitting import list_overfitting_advice
 from flobc.analysis.problem_notices import Notice, NoticeWatch, describe_notice
 from flobc.analysis.site_table import SiteTable
 from flobc.chain.annotations import Annotations, SiteNodes
+from flobc.chain.best_model import list_better_tested
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import RoundReport, TestReport
@@ -48,7 +50,7 @@ from flobc.node.plugin_calls import join_pages
 from flobc.preparation.data_shards import Shards
 from flobc.preparation.genesis_builder import PreparedChain
 from flobc.preparation.resolve import describe_settings
-from flobc.protocol.best_model import BestModel
+from flobc.protocol.best_model import BestModel, get_monitored
 from flobc.protocol.blocks import Block, Decision
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
@@ -411,6 +413,9 @@ class RunResult:
     @cached_property
     def advice(self) -> list[str]:
         """What is wrong with the last model, such as a backdoor or that it always answers the same, and what to try."""
+        if idle_advice := describe_idle_updates(self.state.params, self.blocks):
+            return [idle_advice]  # all else would blame the data or the model
+
         task = self.prepared.task
         advice = list(describe_backdoors(self._trigger_results).values())
         if self.splits is not None:
@@ -421,7 +426,8 @@ class RunResult:
         else:
             advice += compare_with_shuffled_labels(task, self.vector, self.test_set)
 
-        if self.best is not None and self.prepared.settings.monitor == "loss":
+        is_last_better = self.state.height in self.better_tested
+        if self.best is not None and self.prepared.settings.monitor == "loss" and not is_last_better:
             advice += list_overfitting_advice(self.blocks, self.best.height)
         return advice
 
@@ -471,6 +477,15 @@ class RunResult:
         The test set has no part in this. Neither has the last model, which only a further block would measure.
         """
         return None if self.best is None else self.best.height
+
+    @property
+    def better_tested(self) -> list[int]:
+        """The heights of the models whose ``monitor`` on the test set is better than that of ``best_height``."""
+        if self.best is None:
+            return []
+        return list_better_tested(
+            self.tests, self.best, get_monitored(self.state.genesis, self.prepared.settings.monitor)
+        )
 
     @cached_property
     def best_vector(self) -> Vector:

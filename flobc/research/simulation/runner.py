@@ -50,7 +50,7 @@ from flobc.learning.task_api.triggers import Probe, build_probes
 from flobc.learning.tasks import get_task
 from flobc.learning.user_code.task_code import validate_same_code
 from flobc.node.mapped_vectors import move_to_file
-from flobc.preparation.data_shards import Shards, build_shards, find_source, list_data_notes
+from flobc.preparation.data_shards import Shards, build_shards, find_source, list_data_notes, warn_of_small_shards
 from flobc.preparation.genesis_builder import PreparedChain, derive_identities, prepare_chain, validate_same_model
 from flobc.preparation.member_names import order_by_site
 from flobc.preparation.resolve import describe_settings, end_at, fit_training, note_codec_reason
@@ -360,6 +360,7 @@ def _prepare(request: RunRequest) -> tuple[PreparedChain, Shards, Sequence[Probe
 
     prepared = prepare_run(settings, task, shards, request.root, request.simulation)
     choose_behaviour(settings, request.scenario, prepared, shards)  # raises if a node or site name is unknown
+    warn_of_small_shards(shards, prepared.genesis)
     return prepared, shards, probes
 
 

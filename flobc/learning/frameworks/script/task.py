@@ -54,6 +54,7 @@ from flobc.learning.task_api.model_constants import (
 )
 from flobc.learning.task_api.model_files import describe_other_file, find_other_file
 from flobc.learning.task_api.model_spec import build_model_spec, list_without_constants
+from flobc.learning.task_api.small_shards import describe_small_shards
 from flobc.learning.task_api.stopping import get_max_steps, should_stop
 from flobc.learning.task_api.task import DataSource, Evaluation, Examples, ModelInfo, Splits, TrainResult, Vector
 from flobc.learning.task_api.train_settings import OWN_OPTIMIZER, TrainSettings, list_train_settings
@@ -733,6 +734,9 @@ class ScriptTask:
         node.examples = description.examples
         for sentence in description.warnings:
             self._warn_once(sentence)
+        kinds = (tensor.kind for tensor in description.tensors)
+        if warning := describe_small_shards(kinds, {f"{self.name} at site {node.index}": description.examples}):
+            self._warn_once(warning)
 
         if self._description is None:
             self._first_vector = process.read_vector()
