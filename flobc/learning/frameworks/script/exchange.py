@@ -221,7 +221,7 @@ class Exchange:
         renew_generators()
 
         self._weights.store(self._folder / VECTOR, is_trained=False)
-        self._export = Export(loop.module, self._weights, loop.tokenizer, loop.evaluate, loop.step)
+        self._export = Export(loop.module, self._weights, loop.tokenizer, loop.step)
         self._serve(self._describe(loop))
 
     def _describe(self, loop: Loop) -> Description:

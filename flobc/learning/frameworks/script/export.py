@@ -6,7 +6,7 @@ import copy
 import shutil
 import sys
 import textwrap
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -31,15 +31,12 @@ _MAX_PROBLEM_LENGTH = 240
 
 
 class Export:
-    """The export of the model with these ``weights``. ``evaluate`` and ``step`` run it on its validation data."""
+    """The export of the model with these ``weights``. ``step`` runs it on a validation batch."""
 
-    def __init__(
-        self, module: nn.Module, weights: Weights, tokenizer: Any, evaluate: Callable[[], object], step: ValidationStep
-    ) -> None:
+    def __init__(self, module: nn.Module, weights: Weights, tokenizer: Any, step: ValidationStep) -> None:
         self._module: Any = unwrap(module)
         self._weights = weights
         self._tokenizer = tokenizer
-        self._evaluate = evaluate
         self._is_sharded = any(map(is_distributed, module.parameters()))
         self._step = step
         self.has_own_format = is_of_transformers(self._module) or isinstance(self._module, KerasModule)
@@ -159,7 +156,7 @@ class Export:
                 first_inputs.update(named_inputs)
 
         with self._module.register_forward_pre_hook(remember_first, with_kwargs=True):
-            self._evaluate()
+            self._step.run(self._step.read_batch())
         return first_inputs
 
     def _build_empty(self) -> Any:

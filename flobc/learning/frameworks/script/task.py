@@ -335,8 +335,9 @@ class ScriptTask:
             return
 
         reseeded_description, _ = self._seed_by_parameter()
+        has_same_weights = reseeded_description.tensors == description.tensors  # frozen ones may be random too
         layers = list_other_outputs(description.shared, reseeded_description.shared)
-        if layers:
+        if layers and has_same_weights:
             logger.warning(
                 "An export of %s will be incomplete: with another seed, the same weights give other outputs, first in "
                 "%s. Keep random constants in the state dict with register_buffer.",
@@ -764,8 +765,6 @@ class ScriptTask:
             self._name_node(node), description.shared, agreed_constants, is_script=True
         ):
             raise UsageError(sentence)
-        for sentence in list_doubts(self.name, description.shared, agreed_constants):
-            self._warn_once(sentence)
 
         differing_tensor = _find_difference(description.tensors, first_description.tensors)
         if differing_tensor:
@@ -781,6 +780,10 @@ class ScriptTask:
                 f"The file {differing_files[0]} of {self._name_node(node)} differs from that of the chain's model; "
                 "use the same tokenizer, chat template and adapter configuration for all data."
             )
+
+        # This comes last, because each of the differences above also changes the outputs.
+        for sentence in list_doubts(self.name, description.shared, agreed_constants):
+            self._warn_once(sentence)
 
     def _start(self, node: _Node, seeding: Seeding) -> tuple[ScriptProcess, Description]:
         """Launch a node's script, wait until its loop begins, and return its process and its description.
