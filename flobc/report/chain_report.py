@@ -5,8 +5,8 @@ from __future__ import annotations
 import itertools
 import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from dataclasses import asdict, dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -115,13 +115,17 @@ class ChainSummary:
 
 @dataclass(frozen=True)
 class _BlockChart:
-    """A chart over the heights of the chain. ``name`` is its file's, and ``factor`` converts values to ``unit``."""
+    """A chart over the heights of the chain. ``name`` is its file's, and ``factor`` converts values to ``unit``.
+
+    ``attacks`` has the attack of each attacker's curve, by the curve's name.
+    """
 
     name: str
     title: str
     unit: str
     curves: _Curves
     factor: int = 1
+    attacks: Mapping[str, str] = field(default_factory=dict)
 
 
 class _LogReplay:
@@ -357,7 +361,8 @@ def _draw_block_charts(summary: ChainSummary, output: Path) -> Iterator[tuple[st
         for name, values in chart.curves:
             points = {height: chart.factor * value for height, value in enumerate(values, 1) if value is not None}
             if points:
-                lines.append(Line(name, list(points), list(points.values())))
+                attack = chart.attacks.get(name, "")
+                lines.append(Line(name, list(points), list(points.values()), is_marked=bool(attack), remark=attack))
 
         if lines:
             labels = AxisLabels(chart.title, "height", chart.unit, whole_x=True)
@@ -382,7 +387,8 @@ def _build_metric_chart(rows: Sequence[BlockSummary]) -> _BlockChart:
 def _build_trust_chart(summary: ChainSummary) -> _BlockChart:
     keys = [trainer.key for trainer in choose_trainers(summary)]
     curves: _Curves = [(summary.get_name(key), summary.trust[key]) for key in keys]
-    return _BlockChart("trust", "Trust by block", "share of all trust (%)", curves, factor=100)
+    attacks = {summary.get_name(key): attack for key, attack in summary.annotations.attacks.items()}
+    return _BlockChart("trust", "Trust by block", "share of all trust (%)", curves, factor=100, attacks=attacks)
 
 
 def _build_outcome_chart(rows: Sequence[BlockSummary]) -> _BlockChart:
