@@ -39,7 +39,7 @@ _STYLE: dict[Any, Any] = {
 }
 _MARKERS = ("o", "s", "^", "D", "v", "P", "X", "*", "<", ">")
 _DASHES = ("-", "--", ":", "-.")
-_MAX_MARKERS = 40
+_MAX_MARKERS = 20
 """A line with more points than this has a marker only on some of them."""
 _MARKED_DASH = (0, (4, 1.5))
 _MARKED_MARKER = "x"
@@ -231,7 +231,7 @@ def _draw_panel(axes: Axes, labels: AxisLabels, panel: Panel, names: Sequence[st
         if line.bars:
             _draw_points(axes, _shift(line, labels, positions, place, num_lines), style)
         else:
-            _draw_curve(axes, line, style, None if has_bands else (place + 0.5) / num_lines)
+            _draw_curve(axes, line, style, None if has_bands else _choose_bars(len(line.xs), place, num_lines))
 
     axes.set_title(panel.title)
     axes.set_xlabel(labels.x)
@@ -300,11 +300,15 @@ def _draw_points(axes: Axes, line: Line, style: dict[str, Any]) -> None:
         axes.text(x, 0.95, text, color=style["color"], transform=at_top, rotation=90, ha="center", va="top", size=7)
 
 
-def _draw_curve(axes: Axes, line: Line, style: dict[str, Any], phase: float | None) -> None:
-    """Draw a curve with a band for its intervals, or with a few error bars if it has a ``phase``.
+def _choose_bars(num_points: int, place: int, num_lines: int) -> slice:
+    """Return which points of a curve get error bars. Curves take turns by their ``place``."""
+    stride = max(num_points // _BARS_PER_CURVE, num_lines)
+    last = num_points - 1 - (place * stride // num_lines) % max(1, num_points)
+    return slice(last % stride, last + 1, stride)
 
-    The phase, from 0 to 1, places the first bar between the start and the second bar. So curves take turns.
-    """
+
+def _draw_curve(axes: Axes, line: Line, style: dict[str, Any], bars: slice | None) -> None:
+    """Draw a curve with error bars at the points ``bars``, or without them with a band for all its intervals."""
     markevery = max(1, math.ceil(len(line.xs) / _MAX_MARKERS)) if line.is_joined else 1
     markersize = 5 if line.is_marked or not line.is_joined else 3
     axes.plot(line.xs, line.ys, markersize=markersize, markevery=markevery, label=line.label, **style)
@@ -312,9 +316,8 @@ def _draw_curve(axes: Axes, line: Line, style: dict[str, Any], phase: float | No
     lows, highs = _list_interval_ends(line)
     if len(line.xs) == 1:
         _draw_error_bars(axes, line, slice(None), style["color"])
-    elif phase is not None:
-        stride = max(1, len(line.xs) // _BARS_PER_CURVE)
-        _draw_error_bars(axes, line, slice(int(phase * stride), None, stride), style["color"])
+    elif bars is not None:
+        _draw_error_bars(axes, line, bars, style["color"])
     elif (lows < highs).any():
         axes.fill_between(line.xs, lows, highs, color=style["color"], alpha=0.2, linewidth=0)
 

@@ -28,6 +28,7 @@ from flobc.node.seeds import derive_seed
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.run_sites import list_sites
 from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.messages import Treatment
 from flobc.report.confidence_intervals import NOT_NEGATIVE, PERCENT, Range
 from flobc.report.traffic import compute_traffic
 from flobc.research.attacks.poisoning import Backdoor
@@ -259,10 +260,13 @@ def _compute_attackers_weight(trial: TrialResult, _: float | None) -> float | No
     """Return the attackers' share of all weight that entered the model, or None without attackers or steps.
 
     A mean over blocks would fall with each block that takes no step, so attackers who stall a chain would look weak.
+    A median or a plug-in's step has no true weights, and so no value either.
     """
     attackers = _of_trainers("mean_weight", bool, sum)(trial, None)
     total = sum(trial.record["trainers"]["mean_weight"])
-    return None if attackers is None or not total else min(_PERCENT, attackers / total)
+    if attackers is None or not total or trial.record.get("has_nominal_weights"):
+        return None
+    return min(_PERCENT, attackers / total)
 
 
 def _compute_gain(trial: TrialResult, baseline: float | None) -> float | None:
@@ -509,6 +513,7 @@ def _describe_chain(result: RunResult, recorder: TrustRecorder) -> Record:
     rounds = list_rounds(result)
     trainers = result.trainers
     first_test = result.tests.get(0)
+    treatments = {decision.treatment for block in result.blocks for decision in block.accepted}
 
     lost_by_height = Counter(update.height for update in result.undecided_updates if update.reason != "open")
     for row in rounds:
@@ -522,6 +527,7 @@ def _describe_chain(result: RunResult, recorder: TrustRecorder) -> Record:
         "virtual_ms": result.virtual_ms,
         "network_bytes": result.network_bytes,
         "deviations": result.deviations,
+        "has_nominal_weights": not treatments.isdisjoint((Treatment.PER_COORDINATE, Treatment.UNDISCLOSED)),
         "rounds": {name: [_get_rounded_value(row, name) for row in rounds] for name in _ROUND_NAMES},
         "trainers": {name: [_get_rounded_value(row, name) for row in trainers] for name in _TRAINER_NAMES},
         "trust": recorder.shares,

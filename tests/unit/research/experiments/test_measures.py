@@ -92,6 +92,11 @@ def test_blocks_without_a_step_do_not_lower_the_attackers_weight() -> None:
     assert MEASURES["attackers_weight"].compute(TrialResult(record), None) == pytest.approx(25)
 
 
+def test_a_median_gives_the_attackers_no_known_weight() -> None:
+    text = f'{RUN}, preset: fedavg, aggregator: median}}\nattacks: {{trainers: ["sign_flip@[3]"]}}'
+    assert MEASURES["attackers_weight"].compute(TrialResult(measure(text, None, None, None)), None) is None
+
+
 def test_a_chain_without_blocks_has_the_accuracy_of_its_first_model(chain: RunResult) -> None:
     stalled = TrialResult(measure(f"{RUN}, time_limit: 1s}}\nspeeds: {{training: 9s}}", None, None, None))
     first_accuracy = task.evaluate(chain.prepared.initial_model, chain.test_set).accuracy
