@@ -491,6 +491,20 @@ model.hparams = {"labels": {"kind": {"a": int(index > 0), "b": int(index == 0)}}
     assert caplog.text.count("or another order, in hparams.labels.kind, so") == 1
 
 
+def test_a_layer_that_sets_itself_up_in_its_first_call_does_so_before_round_1(caplog):
+    before = """
+def set_up(layer, _inputs):
+    if not layer.is_ready:
+        layer.bias.data.fill_(3)
+        layer.is_ready.fill_(1)
+model[0].register_buffer("is_ready", torch.tensor(0))
+model[0].register_forward_pre_hook(set_up)
+"""
+    result = run(task=write(before), rounds=1, **ALONE)
+    assert result.prepared.initial_model[64:72].tolist() == [3] * 8
+    assert "sets itself up in its first call (0.is_ready)" in caplog.text
+
+
 def test_an_export_says_that_the_script_now_builds_another_function():
     before = "scale = float(open('scale').read()); model[1].forward = lambda rows: rows * scale"
     Path("scale").write_text("1")

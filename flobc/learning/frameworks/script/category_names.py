@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 from numbers import Integral
 from typing import Any
 
+import numpy as np
 from torch import nn
 
 from flobc.learning.frameworks.script.keras_models import KerasModule, list_layers, name_layers
@@ -20,10 +21,12 @@ _MAX_DEPTH = 4
 def digest_category_names(module: nn.Module) -> dict[str, bytes]:
     """Return a digest of each list of names in the layers' hyperparameters and attributes, as ``ModelInfo.constants``.
 
-    A list counts if a weight has a row or a column for each name, with or without one more for unknown names. Others,
+    A list counts if a weight has a row or a column for each name, and perhaps one more row for unknown names. Others,
     such as the names of a site's series, may differ between sites.
     """
-    sizes = {size - spare for weight in module.parameters() for size in weight.shape for spare in (0, 1)}
+    shapes = [weight.shape for weight in module.parameters() if weight.dim() > 1]
+    sizes = {size for rows, columns, *_ in shapes for size in (rows, rows - 1, columns)}
+
     layers = dict(module.named_modules())
     if isinstance(module, KerasModule):
         names = name_layers(module.get_model())
@@ -40,9 +43,17 @@ def digest_category_names(module: nn.Module) -> dict[str, bytes]:
 
 
 def _find_names(path: str, value: Any, depth: int) -> Iterator[tuple[str, list[str]]]:
-    """Yield each list of texts, and each map from names to consecutive numbers, with its path and in its order."""
+    """Yield each list of texts, and each map between names and consecutive numbers, with its path and in its order."""
     if isinstance(value, Namespace):
         value = vars(value)
+    elif isinstance(value, np.ndarray) and value.dtype.kind in "UO":
+        value = value.tolist()
+    elif (
+        isinstance(value, Mapping)
+        and _is_numbering(list(value))
+        and all(isinstance(each, str) for each in value.values())
+    ):
+        value = [value[number] for number in sorted(value)]
 
     if isinstance(value, list | tuple) and all(isinstance(each, str) for each in value):
         if not any(map(os.path.exists, value)):  # each site has its own files

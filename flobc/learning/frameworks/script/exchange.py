@@ -20,6 +20,7 @@ from weakref import WeakSet
 import numpy as np
 import torch
 from torch import nn
+from torch.nn.parameter import is_lazy
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
 from flobc.errors import UsageError
@@ -52,7 +53,7 @@ from flobc.learning.frameworks.script.overwrites import (
     watch_loads,
 )
 from flobc.learning.frameworks.script.ranks import Ranks
-from flobc.learning.frameworks.script.seeded_outputs import ValidationStep, list_seeded_outputs
+from flobc.learning.frameworks.script.seeded_outputs import ValidationStep, initialise_layers, list_seeded_outputs
 from flobc.learning.frameworks.script.weights import Weights, reshard, unwrap
 from flobc.learning.task_api.model_constants import LOOP_LENGTH, VOCABULARY, digest_classes, digest_text
 from flobc.protocol.chain_metric import ChainMetric
@@ -214,17 +215,43 @@ class Exchange:
         self._ranks = Ranks()
         if self._ranks.is_first:
             self._claim_folder()
+
+        # This must come first: after a seeded step, nothing shows any more whether numpy had the common seed.
+        renew_generators()
+        warnings = self._initialise_layers(loop)
         self._weights = Weights(loop.module, self._ranks)
 
         register_optimizer_step_post_hook(self._on_step)
         watch_loads(unwrap(loop.module))
-        renew_generators()
 
         self._weights.store(self._folder / VECTOR, is_trained=False)
         self._export = Export(loop.module, self._weights, loop.tokenizer, loop.step)
-        self._serve(self._describe(loop))
+        self._serve(self._describe(loop, warnings))
 
-    def _describe(self, loop: Loop) -> Description:
+    def _initialise_layers(self, loop: Loop) -> tuple[str, ...]:
+        """Let layers set themselves up before their weights are read, and return a warning if there are such layers."""
+        module = unwrap(loop.module)
+        if not self._runs_seeded_batch(module) or any(map(is_lazy, module.state_dict(keep_vars=True).values())):
+            return ()
+
+        with self._evaluating():
+            flags = initialise_layers(module, loop.step)
+        if not flags:
+            return ()
+        return (
+            f"The model sets itself up in its first call ({flags[0]}), so FLoBC has called it on random numbers. If "
+            "the set-up should see real data, call the model once before flobc.federate.",
+        )
+
+    def _runs_seeded_batch(self, module: nn.Module) -> bool:
+        """Return whether the model is run on a seeded batch.
+
+        The files of a transformers model determine its function. With several ranks, a step that fails on one of them
+        would leave the others waiting.
+        """
+        return self._ranks.is_alone and not is_of_transformers(module)
+
+    def _describe(self, loop: Loop, warnings: tuple[str, ...]) -> Description:
         return Description(
             tensors=self._weights.info.tensors,
             embeddings=self._weights.info.embeddings,
@@ -236,7 +263,7 @@ class Exchange:
             trained=digest_examples(loop.training_data),
             held_out=self._ranks.gather(digest_examples(loop.validation_data)),
             metric=self._metric,
-            warnings=loop.warnings,
+            warnings=loop.warnings + warnings,
         )
 
     @ending_on_error()
@@ -283,14 +310,12 @@ class Exchange:
             digests[LOOP_LENGTH] = digest_text(str(loop.length))
         digests |= self._weights.digest_buffers() | digest_unsaved(module, with_floats=True)
 
-        # The files of a transformers model determine its function. With several ranks, a step that fails on one of
-        # them would leave the others waiting.
         if not is_of_transformers(module):
             digests |= digest_category_names(module)
-            if self._ranks.is_alone:
-                self._weights.fill_seeded()
-                with self._evaluating():
-                    digests |= list_seeded_outputs(module, loop.step)
+        if self._runs_seeded_batch(module):
+            self._weights.fill_seeded()
+            with self._evaluating():
+                digests |= list_seeded_outputs(module, loop.step)
 
         return {name: digest for name, digest in digests.items() if name not in loop.varying}
 

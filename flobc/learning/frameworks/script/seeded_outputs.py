@@ -23,6 +23,7 @@ from torch.nn.modules.module import register_module_forward_hook
 from flobc.errors import describe_origin
 from flobc.learning.frameworks.pytorch.determinism import own_randomness
 from flobc.learning.frameworks.pytorch.model_factory import is_of_keras
+from flobc.learning.frameworks.pytorch.model_probe import list_marks
 from flobc.learning.frameworks.pytorch.output_comparison import list_tensors
 from flobc.learning.frameworks.script.batches import count_batch
 from flobc.learning.frameworks.script.keras_models import KerasModule, name_layers
@@ -65,12 +66,11 @@ def list_seeded_outputs(module: nn.Module, step: ValidationStep) -> dict[str, by
     The module must have seeded weights, and be in evaluation mode. The result is empty if no such batch can be built.
     It lacks the layers whose outputs are random, and those after an error.
     """
-    try:
-        batch, form = build_seeded_batch(step.read_batch())
-    except Exception as error:  # the script's own loader runs here; its validation gives the better message
-        logger.info("The model's outputs cannot be compared between sites (%s).", describe_origin(error))
+    seeded = _read_seeded_batch(step)
+    if seeded is None:
         return {}
 
+    batch, form = seeded
     first = _record(module, step, batch, seed=0)
     second = _record(module, step, batch, seed=1)
     names = [name for name in first if name in second and np.array_equal(first[name], second[name])]
@@ -79,6 +79,30 @@ def list_seeded_outputs(module: nn.Module, step: ValidationStep) -> dict[str, by
     stride = len(later_names) // _NUM_LATER_LAYERS + 1
     chosen_names = names[:_NUM_FIRST_LAYERS] + later_names[::-stride][::-1]  # with the last layer
     return dict(encode_outputs(name, form, first[name]) for name in chosen_names)
+
+
+def initialise_layers(module: nn.Module, step: ValidationStep) -> list[str]:
+    """Let layers that set themselves up in their first call do so now, and return the flags in which they note it.
+
+    Later, they would overwrite the chain's weights, as GPyTorch's variational strategies do. The module must be in
+    evaluation mode, so that the seeded batch enters no running statistic.
+    """
+    flags = {name: flag.clone() for name, flag in list_marks(module).items() if flag.numel() == 1}
+    seeded = _read_seeded_batch(step) if flags else None
+    if seeded is None:
+        return []
+
+    _record(module, step, seeded[0], seed=0)
+    return [name for name, flag in list_marks(module).items() if name in flags and not torch.equal(flag, flags[name])]
+
+
+def _read_seeded_batch(step: ValidationStep) -> tuple[Any, str] | None:
+    """Return the result of :func:`build_seeded_batch` for the script's validation data, or None if there is none."""
+    try:
+        return build_seeded_batch(step.read_batch())
+    except Exception as error:  # the script's own loader runs here; its validation gives the better message
+        logger.info("The model cannot be run on a seeded batch (%s).", describe_origin(error))
+        return None
 
 
 def build_seeded_batch(batch: Any) -> tuple[Any, str]:
@@ -169,7 +193,9 @@ def _sum(outputs: list[Tensor]) -> Sums:
 def _restoring_attributes(module: nn.Module) -> Iterator[None]:
     """Context manager: undo what the step leaves in the layers, such as a hidden state or a list of results."""
     attributes = {layer: dict(vars(layer)) for layer in module.modules()}
-    lists = [(each, list(each)) for values in attributes.values() for each in values.values() if type(each) is list]
+    containers = [
+        (each, each.copy()) for values in attributes.values() for each in values.values() if type(each) in (list, dict)
+    ]
     yield
 
     for layer, values in attributes.items():
@@ -177,8 +203,9 @@ def _restoring_attributes(module: nn.Module) -> Iterator[None]:
         vars(layer).update(values)
         if any(kind.__module__ == "torchmetrics.metric" for kind in type(layer).__mro__):
             layer.reset()  # type: ignore[operator]  # it adds to its tensors in place
-    for own_list, items in lists:
-        own_list[:] = items
+    for container, contents in containers:
+        container.clear()
+        (container.update if isinstance(container, dict) else container.extend)(contents)
 
 
 @contextmanager

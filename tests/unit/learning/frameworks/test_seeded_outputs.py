@@ -100,6 +100,7 @@ def test_only_names_that_have_a_row_of_weights_are_compared():
         return digest_category_names(model)
 
     assert digest(kinds={"a": 0, "b": 1, "c": 2}) == digest(kinds=["a", "b", "c"]) != digest(kinds=["b", "a", "c"])
+    assert digest(kinds={0: "a", 1: "b", 2: "c"}) == digest(kinds=np.array(list("abc"))) == digest(kinds=list("abc"))
     assert digest(series=list("abcde"), sizes={"a": 3, "b": 8}, files=[__file__] * 3) == {}
 
 
