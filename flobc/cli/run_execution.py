@@ -218,8 +218,8 @@ def write_results_page(result: RunResult, root: Path, compare_alone: bool) -> li
 def list_warnings(result: RunResult) -> list[str]:
     """Return the warnings to print at the end of a run.
 
-    If the updates change nothing, or all were found harmful, the only warning says what to try. Otherwise, the warnings are the
-    notices about the last rounds and the advice about the model.
+    If the updates change nothing, or all were found harmful, the only warning says what to try. Otherwise, the
+    warnings are the notices about the last rounds and the advice about the model.
     """
     if idle_advice := describe_idle_updates(result.state.params, result.blocks):
         return [idle_advice]

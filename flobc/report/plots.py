@@ -240,8 +240,11 @@ def _draw_panel(axes: Axes, labels: AxisLabels, panel: Panel, names: Sequence[st
     if labels.whole_x and not labels.log_x:
         axes.xaxis.set_major_locator(MaxNLocator(integer=True))
     if labels.names:
-        slant = {"rotation": 25, "ha": "right", "rotation_mode": "anchor"} if _are_slanted(labels.names) else {}
-        axes.set_xticks(range(len(labels.names)), labels.names, **slant)
+        places = range(len(labels.names))
+        if _are_slanted(labels.names):
+            axes.set_xticks(places, labels.names, rotation=25, ha="right", rotation_mode="anchor")
+        else:
+            axes.set_xticks(places, labels.names)
         axes.set_xlim(-0.5, len(labels.names) - 0.5)
         axes.grid(visible=False, axis="x")
     elif any(line.bars for line in panel.lines) and len(positions) <= _MAX_TICKS:

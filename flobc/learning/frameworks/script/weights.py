@@ -197,11 +197,12 @@ class Weights:
         for tensor, _, _ in self.info.layout:
             values = generator.random(tensor.shape, np.float32)
             if len(tensor.shape) > 1 and tensor.kind == "train":
-                values = (values - 0.5) * math.sqrt(12 / max(1, math.prod(tensor.shape[1:])))
+                values -= 0.5
+                values *= math.sqrt(12 / max(1, math.prod(tensor.shape[1:])))
             elif tensor.name.endswith(("bias", "mean")):
-                values = values / 10
+                values /= 10
             else:
-                values = values + 0.5
+                values += 0.5
             _assign(state[tensor.name], torch.as_tensor(values))
 
     def store(self, path: Path, *, is_trained: bool) -> None:
