@@ -22,7 +22,7 @@ from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
 from flobc.learning.task_api.calls import closing_task
-from flobc.learning.task_api.model_constants import LOOP_LENGTH, digest_text, list_model_constants
+from flobc.learning.task_api.model_constants import LOOP_LENGTH, digest_text, has_outputs, list_model_constants
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_spec import build_model_spec
 from flobc.learning.task_api.stopping import StopSignal, stoppable_by
@@ -116,6 +116,7 @@ def test_three_rounds_give_the_weights_of_the_librarys_uninterrupted_training(li
     assert "not of any moving average" in card
     constants = list_model_constants(result.prepared.genesis.model)
     assert "last_loss" not in constants
+    assert has_outputs(constants) == (ranks == 1)
     assert constants[LOOP_LENGTH] == digest_text({"accelerate": "6", "keras": "24"}.get(library, "12"))
 
     with safe_open("alone.safetensors", "np") as alone:

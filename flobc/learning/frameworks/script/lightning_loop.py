@@ -93,13 +93,16 @@ def _run_step(trainer: Any, batch: Any) -> None:
     def stop(*_: Any, **__: Any) -> None:
         raise StepFinishedError
 
-    module = copy.copy(trainer.lightning_module)
+    module = trainer.lightning_module
+    batch = trainer.strategy.batch_to_device(trainer.precision_plugin.convert_input(batch))
+    arguments = (batch, 0) if len(inspect.signature(module.validation_step).parameters) > 1 else (batch,)
+
     module.log = stop
     module.log_dict = stop
-
-    batch = trainer.strategy.batch_to_device(trainer.precision_plugin.convert_input(batch))
-    takes_index = len(inspect.signature(module.validation_step).parameters) > 1
-    module.validation_step(*((batch, 0) if takes_index else (batch,)))
+    try:
+        module.validation_step(*arguments)
+    finally:
+        del module.log, module.log_dict
 
 
 def _validate(lightning: Any, trainer: Any, loader: Any) -> Validation:

@@ -63,14 +63,18 @@ class StepFinishedError(Exception):
 def list_seeded_outputs(module: nn.Module, step: ValidationStep) -> dict[str, bytes]:
     """Return the outputs of some layers for a seeded batch, as entries of ``ModelInfo.constants``.
 
-    The module must have seeded weights, and be in evaluation mode. The result is empty if no such batch can be built.
-    It lacks the layers whose outputs are random, and those after an error.
+    The module must have seeded weights, and be in evaluation mode. The result is empty if no such batch can be built,
+    or if the step gives the model other data. It lacks the layers whose outputs are random, and those after an error.
     """
     seeded = _read_seeded_batch(step)
     if seeded is None:
         return {}
 
     batch, form = seeded
+    if not _feeds_only_batch(module, step, batch):
+        logger.info("The model's outputs are not compared, because its inputs do not come from the validation batch.")
+        return {}
+
     first = _record(module, step, batch, seed=0)
     second = _record(module, step, batch, seed=1)
     names = [name for name in first if name in second and np.array_equal(first[name], second[name])]
@@ -105,7 +109,7 @@ def _read_seeded_batch(step: ValidationStep) -> tuple[Any, str] | None:
         return None
 
 
-def build_seeded_batch(batch: Any) -> tuple[Any, str]:
+def build_seeded_batch(batch: Any, seed: int = _SEED) -> tuple[Any, str]:
     """Return a batch of the same form with seeded values, and a short digest of that form.
 
     Real numbers lie between 0 and 1, which suits most losses. Integers are 0, because any other index may be invalid.
@@ -114,7 +118,7 @@ def build_seeded_batch(batch: Any) -> tuple[Any, str]:
         TypeError: The batch holds an object whose values cannot be replaced, such as a graph.
     """
     num_examples = count_batch(batch)
-    generator = np.random.default_rng(_SEED)
+    generator = np.random.default_rng(seed)
     forms = []
 
     def replace(part: Any) -> Any:
@@ -148,9 +152,47 @@ def _draw(generator: np.random.Generator, shape: tuple[int, ...], dtype: str) ->
     return np.ones(shape, bool) if "bool" in dtype else generator.random(shape)
 
 
+def _feeds_only_batch(module: nn.Module, step: ValidationStep, batch: Any) -> bool:
+    """Return whether the model's inputs follow from the batch. A step may instead look up the site's own examples.
+
+    An input that follows from the batch changes with its real numbers, or is as constant as its integers.
+    """
+    other_batch, _ = build_seeded_batch(batch, _SEED + 1)
+    inputs = _read_first_inputs(module, step, batch)
+    other_inputs = _read_first_inputs(module, step, other_batch)
+    if not inputs or len(inputs) != len(other_inputs):
+        return False
+
+    return all(
+        not torch.equal(one, other) or not one.any() or (not one.is_floating_point() and len(one.unique()) == 1)
+        for one, other in zip(inputs, other_inputs, strict=True)
+    )
+
+
+def _read_first_inputs(module: nn.Module, step: ValidationStep, batch: Any) -> list[Tensor]:
+    """Return the tensors with which the step first calls the model, or one of its layers."""
+    inputs: list[Tensor] = []
+
+    def note(_layer: nn.Module, arguments: Any, named_arguments: Any) -> None:
+        inputs.extend(list_tensors((arguments, named_arguments)))
+        raise StepFinishedError
+
+    with ExitStack() as hooks:
+        for layer in _get_root(module).modules():
+            if not type(layer).__module__.startswith("torch.jit"):  # a scripted layer takes no hook
+                hooks.enter_context(layer.register_forward_pre_hook(note, with_kwargs=True))
+        _run_step(module, step, batch, seed=0)
+    return inputs
+
+
+def _get_root(module: nn.Module) -> nn.Module:
+    root: nn.Module = module.get_model() if isinstance(module, KerasModule) else module
+    return root
+
+
 def _record(module: nn.Module, step: ValidationStep, batch: Any, seed: int) -> dict[str, Sums]:
     """Run the step, and return the sums of each layer's first output, in the order in which the layers have ended."""
-    root = module.get_model() if isinstance(module, KerasModule) else module
+    root = _get_root(module)
     names = name_layers(root) if is_of_keras(root) else {id(layer): path for path, layer in root.named_modules()}
     sums: dict[str, Sums] = {}
 
@@ -163,18 +205,20 @@ def _record(module: nn.Module, step: ValidationStep, batch: Any, seed: int) -> d
         if layer is root:
             raise StepFinishedError
 
-    with ExitStack() as stack:
-        stack.enter_context(_restoring_attributes(module))
-        stack.enter_context(own_randomness(seed))
-        stack.enter_context(_computing_exactly())
-        stack.enter_context(register_module_forward_hook(note))
+    with register_module_forward_hook(note):
+        _run_step(module, step, batch, seed)
+    return sums
+
+
+def _run_step(module: nn.Module, step: ValidationStep, batch: Any, seed: int) -> None:
+    """Run the step until it ends, fails, or a hook stops it. It leaves no trace in the layers or the generators."""
+    with _restoring_attributes(module), own_randomness(seed), _computing_exactly():
         try:
             step.run(copy.deepcopy(batch))  # some models write to their inputs
         except StepFinishedError:
             pass
         except Exception as error:  # the seeded batch may be invalid for this model, which does not harm the training
-            logger.info("Only %d layers are compared between sites (%s).", len(sums), describe_origin(error))
-    return sums
+            logger.info("The model fails on a seeded batch, so fewer layers are compared (%s).", describe_origin(error))
 
 
 def _is_loss_or_metric(layer: nn.Module) -> bool:

@@ -74,6 +74,17 @@ def test_a_batch_keeps_its_form_and_none_of_its_values():
     assert not has_outputs(list_seeded_outputs(model, ValidationStep(SimpleNamespace, model)))
 
 
+def test_a_step_that_looks_up_the_sites_examples_is_not_compared():
+    model = nn.Linear(2, 2)
+    examples = torch.randn(9, 2)
+    indices = partial(torch.arange, 5)
+    assert list_seeded_outputs(model, ValidationStep(indices, lambda rows: model(examples[rows]))) == {}
+    assert list_seeded_outputs(model, ValidationStep(indices, lambda rows: model(examples)[rows])) == {}
+
+    embedding = nn.Embedding(9, 2)
+    assert has_outputs(list_seeded_outputs(embedding, ValidationStep(indices, embedding)))
+
+
 def test_the_step_leaves_nothing_in_the_model():
     class Error(MeanSquaredError):
         pass
