@@ -164,7 +164,7 @@ def _feeds_only_batch(module: nn.Module, step: ValidationStep, batch: Any) -> bo
         return False
 
     return all(
-        not torch.equal(one, other) or not one.any() or (not one.is_floating_point() and len(one.unique()) == 1)
+        not torch.equal(one, other) or not one.any() or (not one.is_floating_point() and bool(one.min() == one.max()))
         for one, other in zip(inputs, other_inputs, strict=True)
     )
 
