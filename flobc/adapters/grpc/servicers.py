@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import grpc
 
@@ -103,7 +103,7 @@ class BlobServicer:
         # A model that the client may not read gets the same answer as a missing one, NOT_FOUND. It may be a public
         # model whose certificate this server has not seen yet.
         readable_model = await self._models.get(digest) if self._may_read(digest, request.credential) else None
-        model = cast("Vector | LazyVector", require_found(readable_model, f"model {digest.hex()[:12]}"))
+        model = require_found(readable_model, f"model {digest.hex()[:12]}")
 
         contents = pieces_pb2.ModelContents(digest=digest, size=model.size, chunk_size=self._genesis.model.chunk_size)
         await send_model(context, blobs_pb2.BlobsGetModelResponse, model, contents, request.first_piece)

@@ -114,7 +114,7 @@ class RedisClient:
         self._sentinels: list[Any] = []  # Any, because the library's type annotations are incomplete
         if settings.sentinels:
             sentinel_options = {"password": settings.sentinel_password, **transport}
-            sentinel: Any = redis.Sentinel(settings.sentinels, sentinel_kwargs=sentinel_options)  # type: ignore[no-untyped-call]
+            sentinel: Any = redis.Sentinel(settings.sentinels, sentinel_kwargs=sentinel_options)
             self._sentinels = list(sentinel.sentinels)
             self._open_client: Callable[..., Any] = partial(sentinel.master_for, settings.master, **options)
         else:

@@ -388,7 +388,9 @@ def mark_declared_missing(column: Column, table: Table) -> npt.NDArray[np.bool_]
 
     texts = {code.casefold() for code in column.missing}
     is_text = np.array(map_cells(cells, lambda cell: cell.casefold() in texts), dtype=bool)
-    return is_text | np.isin(parse_numbers(cells, table.decimal), parse_numbers(column.missing))
+    is_number = np.isin(parse_numbers(cells, table.decimal), parse_numbers(column.missing))
+    is_missing: npt.NDArray[np.bool_] = is_text | is_number
+    return is_missing
 
 
 def read_categories(column: Column, table: Table) -> list[str]:

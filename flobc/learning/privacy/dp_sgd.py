@@ -179,4 +179,5 @@ def draw_noise(key: bytes, size: int, deviation: float) -> Int64s:
     radius = np.sqrt(-2 * np.log(radius_draws + 2.0**-65))
     angle = 2 * np.pi * angle_draws
     normal = np.concatenate([radius * np.cos(angle), radius * np.sin(angle)])[:size]
-    return np.rint(deviation * normal).astype(np.int64)
+    noise: Int64s = np.rint(deviation * normal).astype(np.int64)
+    return noise

@@ -75,7 +75,7 @@ def _build_sites(
     """Return images of shape (N, 28, 28) halved and standardised, and the site of each."""
     rows = images[:, 0::2].astype(np.uint16) + images[:, 1::2]
     pixels = (rows[:, :, 0::2] + rows[:, :, 1::2]).astype(np.float32) / np.float32(4 * 255)
-    pixels = (pixels - np.float32(_MEAN)) / np.float32(_DEVIATION)
+    pixels = ((pixels - np.float32(_MEAN)) / np.float32(_DEVIATION)).astype(np.float32, copy=False)
 
     sites = np.arange(len(labels)) % SITES
     is_shifted = np.isin(sites, SHIFTED_SITES)

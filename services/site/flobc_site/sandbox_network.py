@@ -107,7 +107,7 @@ class SandboxNetwork:
             listener = listen(host, port)
         except (OSError, OverflowError) as error:
             raise UsageError(f"The site cannot listen on {host}:{port} for the {name} ({error}).") from error
-        port = listener.getsockname()[1]
+        port = int(listener.getsockname()[1])
         logger.info("the study %s has its %s on %s:%d", self._assignment.name, name, host, port)
         self._tunnels.forward(listener, partial(self._connect, port))
         return port

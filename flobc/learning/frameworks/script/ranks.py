@@ -17,7 +17,8 @@ class Ranks:
         self.is_alone = self._count == 1
         self.is_first = self.is_alone or distributed.get_rank() == 0
         # The script's own group may use NCCL, which keeps a GPU busy while it waits.
-        self._group = distributed.new_group(backend="gloo") if self._count > 1 else None
+        group = distributed.new_group(backend="gloo") if self._count > 1 else None
+        self._group = cast("distributed.ProcessGroup | None", group)  # every rank is a member, so each gets a group
 
     def share(self, value: T) -> T:
         """Return the first rank's value."""
