@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -17,6 +16,7 @@ from flobc.config.parameters import PARAMETERS
 from flobc.config.value_types import text, whole
 from flobc.errors import UsageError
 from flobc.extras import require_extras
+from flobc.numerics.thread_pool import available_cores
 
 if TYPE_CHECKING:  # flobc.research.experiments loads torch, so the functions import it, and --help does not
     from flobc.research.experiments.definition import ExperimentFile
@@ -79,7 +79,7 @@ def experiment(
     # Results of --quick stay apart from full results.
     folder = f"{experiment_file.name}-quick" if quick else experiment_file.name
     directory = out or get_data_home() / "experiments" / folder
-    num_workers = workers or os.cpu_count() or 1  # --workers 0 means all cores
+    num_workers = workers or available_cores()  # --workers 0 means all that this process may use
     options = RunOptions(overrides, only, num_workers, build_command(name, overrides, only))
     try:
         with open_trial_progress(console) as observer:
