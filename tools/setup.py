@@ -26,6 +26,7 @@ import contextlib
 import hashlib
 import importlib.util
 import json
+import platform
 import re
 import subprocess
 import tempfile
@@ -50,6 +51,9 @@ LOCKS = (UV_LOCK, MAIN_LOCK, TORCH_LOCK)
 USER_EXTRAS = ("data", "explorer", "operator", "results", "services", "torch")
 """What the commands of the README need."""
 TORCH_CPU_INDEX = "https://download.pytorch.org/whl/cpu"
+MAC_WHEELS = ({"arm64"}, (14, 0))
+LINUX_WHEELS = ({"x86_64", "aarch64"}, (2, 28))
+"""The processors for which the locked torch has wheels, and the oldest macOS or glibc."""
 TORCH_INDEX_TIMEOUT_S = 4
 ORDINARY_TORCH_BYTES = 7 * 10**9  # torch and its GPU libraries take 5.1 GB on Linux; the rest is space to unpack them
 # uv does not read pip's settings, so pass on the user's mirror, certificates and local wheels
@@ -240,6 +244,30 @@ def find_cpu_wheel(version: str, folders: list[str]) -> list[str]:
     return ["--index-url", TORCH_CPU_INDEX]
 
 
+def describe_unsupported(system: str, machine: str, version: str) -> str | None:
+    """Return a sentence if the locked torch has no wheel for a system, and otherwise None.
+
+    Args:
+        system: As in ``sys.platform``.
+        machine: As in ``platform.machine``.
+        version: That of macOS, or on Linux that of glibc, which is empty with another C library.
+    """
+    if system == "darwin":
+        machines, oldest = MAC_WHEELS
+        needed = f"a Mac with Apple silicon, macOS {oldest[0]} or newer, and a Python that does not run under Rosetta"
+    else:
+        machines, oldest = LINUX_WHEELS
+        needed = f"Linux on x86-64 or 64-bit Arm with glibc {oldest[0]}.{oldest[1]} or newer"
+
+    numbers = tuple(map(int, re.findall(r"\d+", version)))
+    if system in ("darwin", "linux") and machine in machines and numbers >= oldest:
+        return None
+    return (
+        f"The locked torch needs {needed}, but this is {system} {version or 'without glibc'} on {machine}; use a "
+        "container or a virtual machine, or install FLoBC without torch (docs/reference/install.md)."
+    )
+
+
 def build() -> None:
     """Create a new `.venv` with what a user needs, and check that it works."""
     run_step("making the virtual environment", BASE_PYTHON, "-m", "venv", str(VENV))
@@ -299,6 +327,10 @@ def main(arguments: list[str]) -> None:
             f"FLoBC keeps its packages in a virtual environment, and {sys.executable} lacks the modules that "
             "create one; install them (Debian, Ubuntu: sudo apt install python3-venv) and try again."
         )
+
+    version = platform.mac_ver()[0] if sys.platform == "darwin" else platform.libc_ver()[1]
+    if sentence := describe_unsupported(sys.platform, platform.machine(), version):
+        raise SystemExit(sentence)
 
     stages = {USER_READY: replace}
     if "--user" not in arguments:

@@ -9,6 +9,7 @@ from types import ModuleType
 import pytest
 
 from tests.support.packages import list_packages
+from tools.setup import describe_unsupported
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -155,3 +156,19 @@ def test_missing_venv_module_is_said_with_the_remedy(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(setup.importlib.util, "find_spec", lambda name: None)
     with pytest.raises(SystemExit, match="apt install python3-venv"):
         setup.main([])
+
+
+@pytest.mark.parametrize(
+    ("system", "words"),
+    [
+        (("darwin", "arm64", "14.0"), None),
+        (("linux", "aarch64", "2.36"), None),
+        (("darwin", "x86_64", "15.1"), "Apple silicon"),
+        (("darwin", "arm64", "13.6.1"), "macOS 14 or newer"),
+        (("linux", "x86_64", "2.17"), "glibc 2.28 or newer"),
+        (("linux", "x86_64", ""), "without glibc"),
+    ],
+)
+def test_the_set_up_names_a_machine_for_which_torch_has_no_wheel(system, words):
+    sentence = describe_unsupported(*system)
+    assert sentence is None if words is None else words in sentence

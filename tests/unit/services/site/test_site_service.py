@@ -1,10 +1,11 @@
 """What a site's service stores, publishes and starts, also when it is killed, cut off, or given bad input."""
 
+import errno
 import json
 import shutil
 import zipfile
 from dataclasses import replace
-from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -371,7 +372,9 @@ def test_a_withdrawal_stops_the_nodes_on_a_full_disk(standing, monkeypatch):
     site = standing["south"]
     digest = standing.propose()
     with monkeypatch.context() as patches:
-        patches.setattr(site.directory, "save_state", lambda _: Path("/dev/full").write_text("state"))
+        patches.setattr(
+            site.directory, "save_state", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device"))
+        )
         site.submit(Decline(digest, "No"))
         standing.settle(after_s=RESTART_S)
         assert not site.runner.running
