@@ -33,8 +33,11 @@ def read_classes(*data: Any) -> dict[str, int]:
 
 def _find_maps(data: Any) -> Iterator[Mapping[Any, Any]]:
     """Yield the maps of torchvision, timm and Hugging Face, also from inside loaders and subsets."""
-    for name in ("class_to_idx", "label2id"):
-        class_map = getattr(data, name, None)
+    # transformers leaves ``label2id`` at its default if a script gives only ``id2label``, and reversely.
+    names = getattr(data, "id2label", None)
+    has_names = isinstance(names, Mapping) and any(label != f"LABEL_{number}" for number, label in names.items())
+    inverted = {label: number for number, label in names.items()} if names and has_names else None
+    for class_map in (getattr(data, "class_to_idx", None), inverted, getattr(data, "label2id", None)):
         if isinstance(class_map, Mapping):
             yield class_map
             return
