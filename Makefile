@@ -26,7 +26,7 @@ ROLES ?= $(CHART_ROLES) site
 IMAGES := $(foreach role,$(CHART_ROLES),flobc-$(role):$(TAG))
 LOCKS := $(patsubst %,requirements/%.txt,uv lock torch)
 
-.PHONY: help setup demo run kafka test test-slow test-base test-lowest test-flower test-gpu test-newest soak zoo e2e-cluster e2e-kind release-check version cluster-tools check bench proto docs vectors stored site charts dashboards images kind-up up scale load down kind-down lock clean
+.PHONY: help setup demo run kafka test test-slow test-base test-lowest test-flower test-gpu test-machines test-newest soak zoo e2e-cluster e2e-kind release-check version cluster-tools check bench proto docs vectors stored site charts dashboards images kind-up up scale load down kind-down lock clean
 .DEFAULT_GOAL := help
 
 help: ## show this list
@@ -93,6 +93,12 @@ test-flower: $(FLOWER_VENV)/.ready ## the tests of Flower apps, in a separate en
 test-gpu: $(READY) ## the tests that need a GPU; VENV=DIR names an environment whose torch has CUDA
 	@$(BIN)/python -c "import sys, torch; torch.cuda.is_available() or sys.exit('The torch of $(VENV) finds no GPU; name an environment with CUDA: make test-gpu VENV=DIR')"
 	@$(PYTEST) -m gpu $(PYTEST_OPTIONS)
+
+.venv-arm/.ready: $(READY)
+	@$(BIN)/python -m tools.setup_arm
+
+test-machines: .venv-arm/.ready .venv-lowest/.ready ## one chain on an emulated Arm, and across the versions of libraries
+	@$(PYTEST) -o faulthandler_timeout=3600 -m machines tests/integration/test_other_machines.py $(PYTEST_OPTIONS)
 
 test-newest: $(READY) ## whether FLoBC installs beside the newest releases of other libraries
 	@$(PYTEST) -m newest tests/unit/test_installation.py $(PYTEST_OPTIONS)

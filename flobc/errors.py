@@ -160,6 +160,10 @@ class DataError(UsageError):
     """A file or data set is missing, unreadable or malformed."""
 
 
+class MachineError(FlobcError):
+    """This machine's device or one of its libraries has failed. Neither the data nor the options are wrong."""
+
+
 class VersionError(DataError):
     """Data comes from another FLoBC release, which the message names. It was not checked, so it may well be intact."""
 

@@ -85,7 +85,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if "kafka_address" in item.fixturenames:  # make test starts one broker, for its test of a whole system
             item.add_marker("slow")
     # here and not in addopts, where another -m would bring them in
-    for marker in ("cluster", "gpu", "newest", "soak", "zoo"):
+    for marker in ("cluster", "gpu", "machines", "newest", "soak", "zoo"):
         if marker not in config.option.markexpr:
             left_out = [item for item in items if item.get_closest_marker(marker)]
             config.hook.pytest_deselected(items=left_out)

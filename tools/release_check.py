@@ -20,6 +20,7 @@ TARGETS = (
     "test-base",
     "test-flower",
     "test-lowest",
+    "test-machines",
     "test-newest",
     "soak",
     "zoo",

@@ -105,7 +105,7 @@ genesis:
     existingSecret: ""
   # The size of the Job's /tmp, which is in memory and holds the first model.
   tmpSize: 256Mi
-  # Resource requests and limits of the Job, and of those that change the chain.
+  # Resource requests and limits of the Jobs that create or change the chain.
   resources:
     requests: {cpu: 50m, memory: 256Mi}
     limits: {memory: 1Gi}

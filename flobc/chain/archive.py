@@ -259,6 +259,7 @@ class _Part(ChainReader):
         # A part holds its last model, and the first model or the one from which its updates are recomputed.
         head = self.block(self.height)
         self._wanted_digests = set() if head is None else set(list_public_vectors(self.genesis.params, head.header))
+        self._wanted_digests.update(self.genesis.first_vectors[1:])  # an export of any model needs the computed tensors
         if self.first == 1:
             self._wanted_digests.add(self.genesis.initial_model)
         elif payloads and self.checkpoint is not None:

@@ -19,7 +19,7 @@ from flobc.protocol.consensus.state import (
     decode_state,
 )
 from flobc.protocol.consensus.state_machine import fold_log
-from flobc.protocol.genesis import Genesis, ModelSpec
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.light_client import LightClient, require_body, require_certified
 
 RETRY_S = 0.5
@@ -58,7 +58,7 @@ def require_blocks(reader: ChainReader) -> list[Header]:
     for digest, height in heights_by_digest.items():
         data = reader.encoded_model(digest)
         if data is not None:
-            require_model_digest(reader.genesis.model, data, digest, height)
+            require_model_digest(reader.genesis, data, digest, height)
 
     for _ in reader.records():  # reading a record checks its checksum
         pass
@@ -146,11 +146,11 @@ def damage_breaks(height: int, rule: str) -> Iterator[None]:
         raise VerificationError(height, rule, str(error)) from error
 
 
-def require_model_digest(spec: ModelSpec, data: memoryview, digest: bytes, height: int) -> None:
+def require_model_digest(genesis: Genesis, data: memoryview, digest: bytes, height: int) -> None:
     """Check that the bytes of a stored model have the right size and digest.
 
     Args:
-        spec: The chain's model, which gives the size and the chunks of the digest.
+        genesis: The chain, whose model gives the size and the chunks of the digest.
         data: The model as little-endian float32 bytes.
         digest: The digest under which the model is stored.
         height: The height of the model's block, for the error.
@@ -158,6 +158,7 @@ def require_model_digest(spec: ModelSpec, data: memoryview, digest: bytes, heigh
     Raises:
         VerificationError: The size or the digest is wrong.
     """
-    expected_bytes = 4 * spec.size  # float32
+    spec = genesis.model
+    expected_bytes = 4 * (spec.stored_size if digest == genesis.computed_tensors else spec.size)  # float32
     if len(data) != expected_bytes or compute_encoded_digest(data, spec.chunk_size) != digest:
         raise VerificationError(height, "AGG", f"the model stored as {digest.hex()[:12]} does not hash to that digest")

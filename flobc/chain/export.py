@@ -166,7 +166,7 @@ def write_export(
 
 def _list_boundary_models(reader: ChainReader, head: Block | None, *, readable: bool) -> set[bytes]:
     """Return the digests of the first model, and of the vectors with which the stored blocks begin and end."""
-    digests = {reader.genesis.initial_model}
+    digests = set(reader.genesis.first_vectors)
     oldest = None if reader.checkpoint is None else reader.checkpoint.block
     for block in (head, oldest):
         if block is not None:

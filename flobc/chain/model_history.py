@@ -95,7 +95,7 @@ class ModelHistory:
         self._on_fetch = on_fetch
 
         self._coding = build_step_coding(genesis)
-        self._initial_entry = ModelEntry(0, (genesis.initial_model,), None)
+        self._initial_entry = ModelEntry(0, genesis.first_vectors, None)
         self.longest_interval = choose_interval(self._coding.steps_per_model)
         self.interval = self.longest_interval
 
@@ -122,11 +122,13 @@ class ModelHistory:
         return self._ask_validators(digest) if vector is None else vector
 
     def has_first(self) -> bool:
-        """Store the first model if a validator has it. Return whether it is stored."""
-        digest = self._genesis.initial_model
-        # Only the first check reads the model, which finds damage.
-        is_stored = self._stores.models.has(digest) if self._checked_first else (self._try_compute(digest) is not None)
-        self._checked_first = is_stored or self._fetch_vector(digest)
+        """Store the first model and its computed tensors if a validator has them. Return whether they are stored."""
+
+        def is_stored(digest: bytes) -> bool:
+            # Only the first check reads a vector, which finds damage.
+            return self._stores.models.has(digest) if self._checked_first else self._try_compute(digest) is not None
+
+        self._checked_first = all(is_stored(each) or self._fetch_vector(each) for each in self._genesis.first_vectors)
         return self._checked_first
 
     def prefetch_step(
@@ -240,7 +242,7 @@ class ModelHistory:
         # Delete first, because the store is full. The models to keep were computed while their steps existed.
         self._newest_computable = None
         self._stores.steps.keep_only(frozenset())
-        self._stores.models.keep_only(frozenset({self._genesis.initial_model, *kept_digests}))
+        self._stores.models.keep_only(frozenset({*self._genesis.first_vectors, *kept_digests}))
         self._stores.index.drop(newest_entry.height)
 
         for digest, model in computed_models.items():

@@ -49,7 +49,7 @@ def load_model(reader: ChainReader, engine: UpdateEngine, digest: bytes, height:
     with damage_breaks(height, "AGG"):
         model = reader.model(digest)
     if model is not None:
-        require_model_digest(engine.genesis.model, encode_model(model), digest, height)
+        require_model_digest(engine.genesis, encode_model(model), digest, height)
     return model
 
 

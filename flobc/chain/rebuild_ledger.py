@@ -197,7 +197,8 @@ class _Rebuild:
         """Copy all blocks, states and models that the stores lack."""
         self._require_same_chain()
         first_parent = self._skip_to_source_start()
-        self._put_model(self._genesis.initial_model)
+        for digest in self._genesis.first_vectors:
+            self._put_model(digest)
 
         best = read_pruned_best(self._source)
         newest = None

@@ -358,7 +358,7 @@ class Verification:
             DataError: The chain cannot be read at all.
         """
         self._require_chain_id()
-        self._check_stored_vectors(0, (self._reader.genesis.initial_model,))
+        self._check_stored_vectors(0, self._reader.genesis.first_vectors)
 
         self._fold_log()
         if self.state.height < self._reader.height:
@@ -586,7 +586,7 @@ class Verification:
             with damage_breaks(height, "AGG"):
                 data = self._reader.encoded_model(digest)
             if data is not None:
-                require_model_digest(self._reader.genesis.model, data, digest, height)
+                require_model_digest(self._reader.genesis, data, digest, height)
                 self._stored_vectors.add(digest)
 
         self._parent_vectors = digests

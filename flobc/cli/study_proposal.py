@@ -8,6 +8,8 @@ import time
 from pathlib import Path
 from typing import Any
 
+from flobc.adapters.filesystem.site_requests import SiteFiles
+from flobc.adapters.filesystem.stores import encode_model
 from flobc.cli.click_extensions import argument, bundle, command, flag, option
 from flobc.cli.output import Console, print_fields
 from flobc.cli.run_options import (
@@ -34,12 +36,13 @@ from flobc.config.value_types import (
 )
 from flobc.errors import UsageError
 from flobc.learning.task_api.common_examples import EXAMPLES_PER_CLASS
+from flobc.learning.task_api.task import Vector
 from flobc.model_export.folder import is_study_folder
 from flobc.ports.sites import SiteClient
 from flobc.studies.rules.board import MAX_OPEN_PROPOSALS
 from flobc.studies.rules.masked_sums import list_variations
 from flobc.studies.site.audit_log import describe_proposal
-from flobc.studies.site.directory import MODEL
+from flobc.studies.site.directory import MODEL, name_given_vector
 from flobc.studies.site.earlier_model import Origin, export_last_model, load_origin
 from flobc.studies.site.overview import Overview, StudyView
 from flobc.studies.site.proposal_disclosure import Sample, find_sample, require_other_data
@@ -266,16 +269,19 @@ def propose(
             console.warn("No study has delivered the earlier model, so every steward must decide about this one.")
 
         version = overview.federation.newest
+        large: dict[bytes, Vector] = {}
+        arguments = (version, terms, study_task, given, sample, origin)
         if leave_one_site_out:
-            proposals = build_series(version, terms, study_task, given, sample, origin)
+            proposals = build_series(*arguments, on_too_large=large.__setitem__)
         else:
-            proposals = [build_proposal(version, terms, study_task, given, sample, origin)]
+            proposals = [build_proposal(*arguments, on_too_large=large.__setitem__)]
         _require_room(overview, terms.name, proposals)
 
         if dry_run:
             _print_advice(client, overview, terms, proposals[0], console)
             _print_dry_run(overview, proposals, sample, console)
             return
+        _give_vectors(location, overview, proposals, large, console)
         views = _publish(client, proposals, console)
         _print_advice(client, overview, terms, proposals[0], console)
 
@@ -301,6 +307,28 @@ def _print_advice(client: SiteClient, overview: Overview, terms: Terms, proposal
     whole_study = dataclasses.replace(proposal, held_out=terms.held_out, known_to_differ=terms.known_to_differ)
     if advice := advise_on_sites(client, overview, whole_study, None):
         console.warn(f"The site {advice}.")
+
+
+def _give_vectors(
+    location: SiteLocation,
+    overview: Overview,
+    proposals: list[Proposal],
+    vectors: dict[bytes, Vector],
+    console: Console,
+) -> None:
+    """Leave the first vectors that the proposals lack with the site, whose validator sends them to the others."""
+    if not vectors:
+        return
+    if location.root is not None:
+        for digest, vector in vectors.items():
+            SiteFiles(location.root).submit("proposals", name_given_vector(digest), encode_model(vector))
+
+    has_address = any(card.name == overview.name and card.address for card in overview.federation.newest.cards)
+    if location.root is None or not has_address or any(overview.name not in each.trainers for each in proposals):
+        console.warn(
+            "The first model is too large for a proposal, and no validator gets it from here, so a study begins only "
+            "if one builds exactly the same bytes. To be sure, propose it with --dir at a site that validates."
+        )
 
 
 def _publish(client: SiteClient, proposals: list[Proposal], console: Console) -> list[StudyView]:

@@ -191,7 +191,7 @@ class ResolvedSettings:
     workers: int = _declare(
         _MACHINE,
         0,
-        "number of threads; 0: one per core, if there is enough memory",
+        "number of threads; 0: one per core, if there is enough memory, and one on a GPU",
         maximum=1_024,
         node=True,
         refused={"system": _PER_SERVICE},

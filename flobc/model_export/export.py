@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import logging
 import shutil
@@ -24,10 +25,11 @@ from flobc.errors import DataError, UsageError
 from flobc.learning.data.party_files import new_directory, require_new
 from flobc.learning.data.site_results import measure_all
 from flobc.learning.data.task_uri import ENCODING, format_encoding
-from flobc.learning.frameworks.tensor_files import compare_tensors
+from flobc.learning.frameworks.tensor_files import compare_tensors, replace_tensors
 from flobc.learning.task_api.capabilities import ExplainedTask, ExportableTask, has_capability
 from flobc.learning.task_api.task import Splits, Task, Vector
 from flobc.model_export.card import NO_TEST_SET, add_ends, build_card
+from flobc.model_export.computed_tensors import list_replacements
 from flobc.model_export.folder import BLOCKS, CARD, FORMAT, GENESIS, MANIFEST, VECTOR
 from flobc.model_export.proof import (
     ABSENT,
@@ -118,7 +120,7 @@ def export_model(
         require_free(path, force)
 
     block, model = _load_model(reader, height, rebuild=rebuild)
-    tensors = _encode_tensors(reader.genesis, model, task, encoding)
+    tensors = _encode_tensors(reader, model, task, encoding)
     manifest = _build_manifest(reader, block, task, encoding)
     manifest["files"] = {
         out.name: sha256(tensors).hexdigest(),
@@ -181,11 +183,9 @@ def export_folder(
 
     with new_directory(out) as temporary_folder:
         if task is not None and has_capability(task, ExportableTask):
-            task.save_folder(model, reader.genesis.model, temporary_folder)
+            _save_with_task(reader, model, task, temporary_folder)
         else:
-            write_atomically(
-                temporary_folder / "model.safetensors", [_encode_tensors(reader.genesis, model, task=None)]
-            )
+            write_atomically(temporary_folder / "model.safetensors", [_encode_tensors(reader, model, task=None)])
         if study is not None and reader.study_proof is not None:
             write_study(study, reader.study_proof, temporary_folder)
 
@@ -212,6 +212,17 @@ def export_folder(
             sign_folder(temporary_folder, key)
 
     return manifest
+
+
+def _save_with_task(reader: ChainReader, model: Vector, task: Task, folder: Path) -> None:
+    """Let a task that can export write its folder, and give that the chain's bytes of the computed tensors."""
+    assert has_capability(task, ExportableTask)
+    task.save_folder(model, reader.genesis.model, folder)
+
+    replacements = list_replacements(reader, task)
+    for path in folder.rglob("*.safetensors"):
+        with path.open("r+b") as file:
+            replace_tensors(file, replacements)
 
 
 def _write_manifest(path: Path, manifest: Mapping[str, Any]) -> None:
@@ -340,13 +351,15 @@ def _read_block(reader: ChainReader, height: int) -> Block:
 
 
 def _encode_tensors(
-    genesis: Genesis, model: Vector, task: Task | None, encoding: Mapping[str, Any] | None = None
+    reader: ChainReader, model: Vector, task: Task | None, encoding: Mapping[str, Any] | None = None
 ) -> bytes:
     """Return the contents of the safetensors file."""
     if task is not None and has_capability(task, ExportableTask):
-        return task.encode_model(model, genesis.model)
+        file = io.BytesIO(task.encode_model(model, reader.genesis.model))
+        replace_tensors(file, list_replacements(reader, task))
+        return file.getvalue()
 
-    places = place_tensors(genesis.model.tensors)
+    places = place_tensors(reader.genesis.model.tensors)
     tensors: dict[str, Any] = {tensor.name: model[start:stop].reshape(tensor.shape) for tensor, start, stop in places}
     if encoding is not None:
         tensors[ENCODING] = np.frombuffer(format_encoding(encoding), np.uint8)

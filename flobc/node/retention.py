@@ -62,7 +62,7 @@ class Retention:
         caches: Holds the models, steps and decoded updates.
         payloads: The store from which the payloads of settled updates are deleted. None keeps all payloads, so that
             models can be recomputed later.
-        initial_model: The digest of the chain's first model, which always stays.
+        first_vectors: The digests of the chain's first model and its computed tensors, which always stay.
         kept_steps: The steps of this many newest blocks stay, for ledgers that are behind. None keeps all.
         serves_trainers: Whether trainers read the same store. Their possible bases then stay under any scoring.
     """
@@ -71,7 +71,7 @@ class Retention:
         self,
         caches: Prunable,
         payloads: PayloadStore | None,
-        initial_model: bytes,
+        first_vectors: tuple[bytes, ...],
         kept_steps: int | None = 0,
         *,
         serves_trainers: bool = False,
@@ -81,7 +81,8 @@ class Retention:
         self._serves_trainers = serves_trainers
 
         self._best_height = 0
-        self._models = {0: initial_model}
+        self._first_vectors = first_vectors
+        self._models = {0: first_vectors[0]}
         self._moments: dict[int, tuple[bytes, ...]] = {}
         self._steps: deque[bytes] = deque(maxlen=kept_steps)
         self._open: dict[bytes, int] = {}  # the base height of each update that is not settled
@@ -153,7 +154,9 @@ class Retention:
             block_height: moments for block_height, moments in self._moments.items() if block_height >= height - 1
         }
 
-        needed_digests = frozenset(self._models.values()).union(self._steps, *self._moments.values())
+        needed_digests = frozenset(self._models.values()).union(
+            self._first_vectors, self._steps, *self._moments.values()
+        )
         self._caches.keep_models(needed_digests)
 
     def _drop_updates(self, updates: set[bytes]) -> None:

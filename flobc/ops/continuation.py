@@ -19,8 +19,9 @@ from flobc.chain.readers import ChainReader
 from flobc.chain.run_directory import MARKER, SITE_NODES
 from flobc.chain.seeded_keys import SEEDED_NOISE_SALT, SEEDED_SALT
 from flobc.chain.state_replay import replay_core
-from flobc.errors import UsageError
+from flobc.errors import DataError, UsageError
 from flobc.learning.task_api.common_examples import FILE_NAME as COMMON_EXAMPLES_FILE
+from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.task import Vector
 from flobc.model_export.export import read_model
 from flobc.protocol.blocks import Header, compute_header_digest
@@ -41,12 +42,14 @@ class Continuation:
         model: Its first model, of shape (D,).
         height: The height of the old chain's block that certified this model.
         num_left: How many of its trainers had left the old chain. The new chain expects them again.
+        computed_tensors: The vector with the model's computed tensors, if it has any.
     """
 
     genesis: Genesis
     model: Vector
     height: int
     num_left: int
+    computed_tensors: Vector | None = None
 
 
 def build_continuation(reader: ChainReader) -> Continuation:
@@ -86,7 +89,15 @@ def build_continuation(reader: ChainReader) -> Continuation:
     validate_genesis(genesis)
 
     num_left = sum(entry.status.has_left for entry in core.trainers.values())
-    return Continuation(genesis, read_model(reader), header.height, num_left)
+    return Continuation(genesis, read_model(reader), header.height, num_left, _read_computed(reader))
+
+
+def _read_computed(reader: ChainReader) -> Vector | None:
+    digest = reader.genesis.computed_tensors
+    vector = reader.model(digest) if digest else None
+    if digest and (vector is None or compute_model_digest(vector, reader.genesis.model.chunk_size) != digest):
+        raise DataError(f"The model's computed tensors are missing or damaged in {reader.name}; choose another copy.")
+    return vector
 
 
 def _read_head(reader: ChainReader) -> tuple[Header, CoreState]:
@@ -119,6 +130,8 @@ def write_continuation(root: Path, continuation: Continuation) -> None:
     """Write the genesis and the first model to a directory, as ``flobc ops genesis`` does."""
     (root / "initial").mkdir(parents=True, exist_ok=True)
     FileModels(root / "initial").put(continuation.genesis.initial_model, continuation.model)
+    if continuation.computed_tensors is not None:
+        FileModels(root / "initial").put(continuation.genesis.computed_tensors, continuation.computed_tensors)
     write_atomically(root / "genesis", [encode(continuation.genesis)])
 
 

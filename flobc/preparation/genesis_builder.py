@@ -25,11 +25,13 @@ from flobc.learning.task_api.capabilities import (
     has_capability,
 )
 from flobc.learning.task_api.common_examples import CommonExamples
+from flobc.learning.task_api.computed_tensors import pack_computed
 from flobc.learning.task_api.model_constants import describe_disagreement, list_doubts, list_model_constants
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_files import FILE_PREFIX, describe_other_file
-from flobc.learning.task_api.model_spec import build_layout, build_model_spec, list_without_constants
+from flobc.learning.task_api.model_spec import build_layout, build_model_spec, find_difference
 from flobc.learning.task_api.task import DataSource, Examples, Task, Vector
+from flobc.learning.task_api.tolerance import are_close
 from flobc.learning.task_api.train_settings import (
     OWN_OPTIMIZER,
     TrainSettings,
@@ -47,7 +49,7 @@ from flobc.preparation.presets import WARNINGS
 from flobc.preparation.resolve import CHUNK_SIZE, fit_to_model
 from flobc.protocol.chain_metric import validate_metric
 from flobc.protocol.consensus.trainer_sampling import count_sample
-from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec, validate_agreements, validate_codec
+from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec, place_tensors, validate_agreements, validate_codec
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams, set_known_to_differ, set_sizes
 from flobc.protocol.update_protection import (
@@ -280,6 +282,7 @@ def build_genesis(
     # A task that is a script must be asked for its metric while its process runs. The two later calls may stop it.
     metric = get_chain_metric(task)
     rehearse_export(task, settings.task, spec, find_source(settings.data_directory, settings.seed))
+    computed = pack_computed(task.model_info())
     initial_model = compute_first_model(task, spec, settings.seed)
 
     genesis = Genesis(
@@ -297,6 +300,7 @@ def build_genesis(
         metric=metric,
         names={key: names[key] for key in validator_keys + trainer_keys} if names else {},
         common_examples=b"" if common_examples is None else common_examples.digest,
+        computed_tensors=b"" if computed is None else compute_model_digest(computed, spec.chunk_size),
     )
     validate_metric(genesis.metric)
 
@@ -407,6 +411,23 @@ def compute_first_model(task: Task, spec: ModelSpec, seed: int) -> Vector:
     return check_model(task.initial_vector(derive_seed(seed, "model")), build_layout(spec))
 
 
+def is_same_first_model(received: Vector, built: Vector, spec: ModelSpec) -> bool:
+    """Return whether a first model of shape (D,) is the one that this machine builds, but for rounding."""
+    return all(
+        are_close(received[start:stop], built[start:stop], dtype=tensor.dtype)
+        for tensor, start, stop in place_tensors(spec.tensors)
+    )
+
+
+def list_first_vectors(task: Task, genesis: Genesis, initial_model: Vector) -> dict[bytes, Vector]:
+    """Return the first model by its digest, and also the chain's computed tensors if the task has the same bytes."""
+    vectors = {genesis.initial_model: initial_model}
+    computed = pack_computed(task.model_info()) if genesis.computed_tensors else None
+    if computed is not None and compute_model_digest(computed, genesis.model.chunk_size) == genesis.computed_tensors:
+        vectors[genesis.computed_tensors] = computed
+    return vectors
+
+
 def validate_same_model(task: Task, genesis: Genesis) -> None:
     """Check that a task's model is the same as the chain's, including frozen tensors (CHAIN-19).
 
@@ -425,18 +446,14 @@ def validate_same_model(task: Task, genesis: Genesis) -> None:
     for warning in list_doubts(task.name, dict(info.constants), chain_constants):
         logger.warning("%s", warning)
 
-    local_tensors = list_without_constants(build_model_spec(info, genesis.model.chunk_size))
-    chain_tensors = list_without_constants(genesis.model)
-    if local_tensors == chain_tensors:
+    difference = find_difference(build_model_spec(info, genesis.model.chunk_size), genesis.model)
+    if difference is None:
         return
 
-    for local_tensor, chain_tensor in zip(local_tensors, chain_tensors, strict=False):
-        if local_tensor == chain_tensor:
-            continue
-        if chain_tensor.name.startswith(FILE_PREFIX):
-            raise UsageError(describe_other_file(chain_tensor.name.removeprefix(FILE_PREFIX)))
-        if local_tensor.name != chain_tensor.name:
-            break
+    local_tensor, chain_tensor = difference
+    if local_tensor and chain_tensor and chain_tensor.name.startswith(FILE_PREFIX):
+        raise UsageError(describe_other_file(chain_tensor.name.removeprefix(FILE_PREFIX)))
+    if local_tensor and chain_tensor and local_tensor.name == chain_tensor.name:
         raise UsageError(_describe_difference(task.name, local_tensor, chain_tensor))
     raise UsageError(f"The model of {task.name} has other tensors than the model on the chain; use the chain's model.")
 

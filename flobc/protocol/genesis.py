@@ -41,6 +41,15 @@ MAX_CHUNKS = 65_536
 SCORE_ONE = 1_000_000
 """Scores, losses and metrics are integers in units of 1e-6."""
 
+MAX_COMPUTED_BYTES = 1 << 27
+"""Largest size of the computed tensors that a chain stores. A table of 32,768 positions and 1,024 sines fits."""
+STORED_DTYPES = {
+    **{dtype: dtype for dtype in ("bfloat16", "float16", "float32", "float64")},
+    "complex64": "float32",
+    "complex128": "float64",
+}
+"""The types of the computed tensors that a chain can store, each with the type of its real numbers."""
+
 TensorKind = Literal["train", "buffer", "variance", "frozen"]
 """How a tensor changes.
 
@@ -64,6 +73,27 @@ class TensorSpec:
     dtype: str
     kind: TensorKind
     digest: bytes = b""
+
+
+@dataclasses.dataclass(frozen=True)
+class ComputedTensor:
+    """A frozen tensor whose last bits depend on the machine, so that nodes compare it by its sketch (CHAIN-19).
+
+    Attributes:
+        name: Its name among the model's tensors.
+        sketch: A few sums of its elements. It is empty if the sketch of another tensor covers them.
+        is_stored: Whether the chain stores its elements, beside the first model.
+    """
+
+    name: str
+    sketch: bytes
+    is_stored: bool
+
+
+def count_stored_bytes(tensor: TensorSpec) -> int:
+    """Return the size of a tensor whose type is among ``STORED_DTYPES``."""
+    bits = int(STORED_DTYPES[tensor.dtype][-2:])
+    return prod(tensor.shape) * bits // 8
 
 
 class _Tensor(Protocol):
@@ -100,6 +130,23 @@ class ModelSpec:
     tensors: tuple[TensorSpec, ...]
     size: U64
     chunk_size: U32
+    computed: tuple[ComputedTensor, ...] = ()
+
+    @property
+    def stored_tensors(self) -> list[TensorSpec]:
+        """The computed tensors whose elements the chain stores."""
+        names = {tensor.name for tensor in self.computed if tensor.is_stored}
+        return [tensor for tensor in self.tensors if tensor.name in names]
+
+    @property
+    def stored_size(self) -> int:
+        """The number of coordinates, of 4 bytes each, in the vector with these tensors."""
+        return sum(divide_up(count_stored_bytes(tensor), 4) for tensor in self.stored_tensors)
+
+    @property
+    def longest_size(self) -> int:
+        """The number of coordinates in the longest vector that the chain stores."""
+        return max(self.size, self.stored_size)
 
     @property
     def num_chunks(self) -> int:
@@ -154,6 +201,7 @@ class Genesis:
         metric: What blocks state beside the loss, or None if the task has only a loss (CHAIN-39).
         names: The names of the validators and trainers (CHAIN-50).
         common_examples: The digest of the examples that all validators know; empty if there are none (JOINT-3).
+        computed_tensors: The digest of the vector with the model's stored tensors; empty if it has none (CHAIN-19).
     """
 
     version: U16
@@ -170,6 +218,12 @@ class Genesis:
     metric: ChainMetric | None = ACCURACY
     names: dict[Key, str] = dataclasses.field(default_factory=dict, hash=False)
     common_examples: bytes = b""
+    computed_tensors: bytes = b""
+
+    @property
+    def first_vectors(self) -> tuple[bytes, ...]:
+        """The digests of the vectors that the chain's maker has computed. They travel together, and always stay."""
+        return tuple(digest for digest in (self.initial_model, self.computed_tensors) if digest)
 
     @property
     def metric_name(self) -> str:
@@ -229,6 +283,7 @@ def _validate_model_and_members(genesis: Genesis) -> None:
                 f"The digest of the {subject} has {len(digest)} bytes, but needs 32 or none; create a new genesis."
             )
     _validate_model(genesis.model)
+    _validate_computed(genesis)
     validate_metric(genesis.metric)
 
     validate_keys("trainers", genesis.trainers, "genesis")
@@ -310,6 +365,23 @@ def _validate_model(model: ModelSpec) -> None:
     if total != model.size:
         raise UsageError(
             f"The model's tensors have {total} coordinates, but the genesis states {model.size}; create a new genesis."
+        )
+
+
+def _validate_computed(genesis: Genesis) -> None:
+    """Check that computed tensors are frozen ones, and that those which the chain stores fit into their vector."""
+    model = genesis.model
+    frozen_names = {tensor.name for tensor in model.tensors if tensor.kind == "frozen"}
+    is_valid = (
+        all(tensor.name in frozen_names for tensor in model.computed)
+        and all(tensor.dtype in STORED_DTYPES for tensor in model.stored_tensors)
+        and 4 * model.stored_size <= MAX_COMPUTED_BYTES
+        and len(genesis.computed_tensors) == (32 if model.stored_tensors else 0)
+    )
+    if not is_valid:
+        raise UsageError(
+            f"The model's computed tensors must be frozen, and the stored ones real numbers of at most "
+            f"{MAX_COMPUTED_BYTES >> 20} MiB with a digest; create a new genesis."
         )
 
 

@@ -156,6 +156,7 @@ def _validate_design(proposal: Proposal) -> None:
         is_fold = len(proposal.held_out) == 1 and proposal.name == name_fold(proposal.series, proposal.held_out[0])
         require(is_fold, "a study of a series holds out one site, and has the name of both")
 
+    require(len(proposal.first_model) in (0, 4 * genesis.model.size), "the first model has another size than stated")
     earlier_model = proposal.start
     if earlier_model is not None:
         if earlier_model.study:

@@ -115,6 +115,9 @@ class Proposal(_ProposalHead):
         compare_alone: Whether each site also trains alone, and reports that model too.
         keep_updates: Whether validators keep the updates after the study, for an auditor.
         common_examples: The file of the common examples whose digest the genesis has, or no bytes (STUDY-29).
+        first_model: The first model as little-endian float32, unless it is an earlier one or does not fit (STUDY-34).
+        first_model_sketch: The sketch of a first model that does not fit.
+        computed_tensors: The vector with the model's computed tensors, if it has any and they fit.
     """
 
     genesis: Genesis
@@ -129,6 +132,9 @@ class Proposal(_ProposalHead):
     compare_alone: bool = False
     keep_updates: bool = False
     common_examples: bytes = b""
+    first_model: bytes = b""
+    first_model_sketch: bytes = b""
+    computed_tensors: bytes = b""
 
     @property
     def kind(self) -> Kind:

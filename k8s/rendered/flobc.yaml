@@ -218,7 +218,7 @@ metadata:
     helm.sh/hook-weight: '-10'}
 rules:
 - apiGroups: ['']
-  resources: [configmaps, secrets]
+  resources: [configmaps, persistentvolumeclaims, secrets]
   verbs: [create]
 - apiGroups: ['']
   resources: [configmaps]
@@ -227,6 +227,10 @@ rules:
 - apiGroups: ['']
   resources: [secrets]
   resourceNames: [flobc-trainer-keys, flobc-validator-keys, flobc-operator-key, flobc-invitation]
+  verbs: [get]
+- apiGroups: ['']
+  resources: [persistentvolumeclaims]
+  resourceNames: [data-flobc-validator-0]
   verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -280,10 +284,11 @@ spec:
       - name: genesis
         image: flobc-validator:2.0.0
         imagePullPolicy: IfNotPresent
-        command: [python, -m, flobc.ops.k8s_jobs, publish-genesis]
+        command: [python, -m, flobc.ops.k8s_jobs, prepare-genesis]
         args: [--task, digits, --seed, '0', --validators, '2', --admission, invite]
         env:
         - {name: CHAIN, value: flobc-chain}
+        - {name: CLAIM, value: '{"apiVersion":"v1","kind":"PersistentVolumeClaim","metadata":{"annotations":{"helm.sh/resource-policy":"keep"},"labels":{"app.kubernetes.io/component":"validator","app.kubernetes.io/instance":"flobc","app.kubernetes.io/name":"flobc"},"name":"data-flobc-validator-0"},"spec":{"accessModes":["ReadWriteOnce"],"resources":{"requests":{"storage":"2Gi"}}}}'}
         - {name: VALUES, value: '{"fixed":{"chain.seed":"0","chain.task":"digits","data.partition":"","genesis.admission":"invite","genesis.founders":null,"trainers.perPod":1},"hasData":true,"ownData":false,"shards":null,"trainerSets":[{"attack":"","count":2,"first":0,"group":"","name":"flobc-trainer"}],"validators":["flobc-validator-0","flobc-validator-1"]}'}
         - {name: CAPACITY, value: '{"keptRounds":0,"limits":[{"bytes":1073741824,"key":"genesis.resources.limits.memory","resource":"the
             genesis Job''s memory","startMi":412},{"bytes":268435456,"key":"genesis.tmpSize","resource":"the genesis Job''s
@@ -317,6 +322,94 @@ spec:
       volumes:
       - name: tmp
         emptyDir: {medium: Memory, sizeLimit: 256Mi}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: flobc-first-model
+  labels: {app.kubernetes.io/component: genesis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+  annotations: {helm.sh/hook: 'pre-install,pre-upgrade', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
+    helm.sh/hook-weight: '-4', helm.sh/hook-output-log-policy: hook-failed}
+spec:
+  backoffLimit: 6
+  ttlSecondsAfterFinished: 60
+  podFailurePolicy:
+    rules:
+    - action: FailJob
+      onExitCodes:
+        containerName: genesis
+        operator: In
+        values: [2]
+      onPodConditions: []
+  template:
+    metadata:
+      labels: {app.kubernetes.io/component: genesis, app.kubernetes.io/instance: flobc, app.kubernetes.io/name: flobc, sidecar.istio.io/inject: 'false',
+        statefulset.kubernetes.io/pod-name: flobc-validator-0}
+      annotations: {linkerd.io/inject: disabled}
+    spec:
+      enableServiceLinks: false
+      serviceAccountName: flobc-genesis
+      automountServiceAccountToken: true
+      securityContext:
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile: {type: RuntimeDefault}
+      affinity:
+        podAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+          - labelSelector:
+              matchLabels: {statefulset.kubernetes.io/pod-name: flobc-validator-0}
+            topologyKey: kubernetes.io/hostname
+      restartPolicy: Never
+      containers:
+      - name: genesis
+        image: flobc-validator:2.0.0
+        imagePullPolicy: IfNotPresent
+        command: [python, -m, flobc.ops.k8s_jobs, publish-genesis]
+        args: [--task, digits, --seed, '0', --validators, '2', --admission, invite]
+        env:
+        - {name: CHAIN, value: flobc-chain}
+        - {name: MODELS, value: /validator/models}
+        - {name: VALUES, value: '{"fixed":{"chain.seed":"0","chain.task":"digits","data.partition":"","genesis.admission":"invite","genesis.founders":null,"trainers.perPod":1},"hasData":true,"ownData":false,"shards":null,"trainerSets":[{"attack":"","count":2,"first":0,"group":"","name":"flobc-trainer"}],"validators":["flobc-validator-0","flobc-validator-1"]}'}
+        - {name: CAPACITY, value: '{"keptRounds":0,"limits":[{"bytes":1073741824,"key":"genesis.resources.limits.memory","resource":"the
+            genesis Job''s memory","startMi":412},{"bytes":268435456,"key":"genesis.tmpSize","resource":"the genesis Job''s
+            /tmp","startMi":0},{"bytes":2147483648,"key":"validators.resources.limits.memory","resource":"a validator''s memory","startMi":340},{"bytes":2147483648,"key":"validators.storage","resource":"a
+            validator''s volume","startMi":0},{"bytes":2147483648,"key":"trainers.resources.limits.memory","resource":"a trainer''s
+            memory","startMi":340},{"bytes":1073741824,"key":"trainers.storage","resource":"a trainer''s volume","startMi":0},{"bytes":2147483648,"key":"ledgers.resources.limits.memory","resource":"a
+            ledger''s memory","startMi":140},{"bytes":1073741824,"key":"redis.bundled.resources.limits.memory","resource":"Redis''s
+            memory","startMi":0},{"bytes":5368709120,"key":"redis.bundled.storage","resource":"Redis''s volume","startMi":0},{"bytes":10737418240,"key":"kafka.bundled.storage","resource":"Kafka''s
+            volume","startMi":0}],"perPod":1,"trainers":2,"validators":2}'}
+        - {name: ROUNDS, value: '0'}
+        - {name: TRAINER_KEYS, value: flobc-trainer-keys}
+        - {name: VALIDATOR_KEYS, value: flobc-validator-keys}
+        - {name: OPERATOR_KEY, value: flobc-operator-key}
+        - {name: INVITATION, value: flobc-invitation}
+        - {name: MAX_JOINS, value: '10000'}
+        - {name: UNTIL_HEIGHT, value: '1000000000'}
+        - {name: NAMESPACE, value: flobc}
+        - {name: INSTANCE, value: flobc}
+        - {name: COMMON_LABELS, value: '{}'}
+        - {name: OMP_NUM_THREADS, value: '1'}
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop: [ALL]
+          readOnlyRootFilesystem: true
+        resources:
+          limits: {memory: 1Gi}
+          requests: {cpu: 50m, memory: 256Mi}
+        volumeMounts:
+        - {name: tmp, mountPath: /tmp}
+        - {name: validator, mountPath: /validator}
+      volumes:
+      - name: tmp
+        emptyDir: {medium: Memory, sizeLimit: 256Mi}
+      - name: validator
+        persistentVolumeClaim: {claimName: data-flobc-validator-0}
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -1131,10 +1224,9 @@ data: {enrol.sh: "# Usage: enrol.sh ROLE. Puts on a node's volume what its servi
     \ own in \"$volume/keys/$role\"-*; do\n        place \"$own\" \"$data/keys/${own##*/}\"\n    done\nfi\nif [ -e \"$invitation/invitation\"\
     \ ]; then\n    place \"$invitation/invitation\" \"$data/invitation\"\nfi\nif [ \"$role\" = validator ]; then\n    mkdir\
     \ -p \"$data/models\"\n    if [ \"$generation\" -gt 1 ]; then\n        python -m flobc.ops.k8s_jobs copy-first-model \"\
-    $chain/genesis\" \"$data/models\" \"$(folder $((generation - 1)))\"\n    else\n        python -m flobc.ops.k8s_jobs build-first-model\
-    \ \"$chain/genesis\" \"$data/models\" \"$SEED\"\n    fi\n    if [ -e \"$chain/common-examples.npz\" ]; then\n        place\
-    \ \"$chain/common-examples.npz\" \"$data/common-examples.npz\"\n    fi\nfi\nplace \"$chain/genesis\" \"$data/genesis\"\
-    \n"}
+    $chain/genesis\" \"$data/models\" \"$(folder $((generation - 1)))\"\n    fi\n    if [ -e \"$chain/common-examples.npz\"\
+    \ ]; then\n        place \"$chain/common-examples.npz\" \"$data/common-examples.npz\"\n    fi\nfi\nplace \"$chain/genesis\"\
+    \ \"$data/genesis\"\n"}
 ---
 apiVersion: v1
 kind: Service
@@ -1358,8 +1450,6 @@ spec:
           valueFrom:
             fieldRef: {fieldPath: 'metadata.labels[''apps.kubernetes.io/pod-index'']'}
         - {name: PER_POD, value: '1'}
-        - {name: SEED, value: '0'}
-        - {name: OMP_NUM_THREADS, value: '1'}
         securityContext:
           allowPrivilegeEscalation: false
           capabilities:

@@ -19,6 +19,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import numpy as np
 import pytest
@@ -33,6 +34,7 @@ from tests.support.cluster.engine import ROOT
 from tests.support.cluster.release import CHART, PATIENCE_S, Release
 from tests.support.cluster.restrictions import ASSIGNED_USER, CPU_LIMIT, restrict
 from tests.support.images import IMAGES
+from tests.support.instruction_sets import OTHER_INSTRUCTION_SET
 
 NAMESPACE = "flobc-sites"
 SITES = ("north", "south", "west")
@@ -268,7 +270,9 @@ def check_network(federation: Federation, pod: str) -> None:
 
 
 def test_a_table_without_code_runs_under_standing_consent(federation: Federation) -> None:
-    propose(federation, "table", "--label", "label")
+    """The proposer has another instruction set than the sites, and so draws another first model (STUDY-34)."""
+    with patch.dict(os.environ, OTHER_INSTRUCTION_SET):
+        propose(federation, "table", "--label", "label")
     federation.finish("table")
     assert "study table of the release west" in federation.ask("west", "researcher", "status").stdout
     assert json.loads(federation.ask("west", "researcher", "verify", "table", "--json").stdout)["height"] == ROUNDS

@@ -2,12 +2,14 @@
 
 import faulthandler
 import json
+import os
 import re
 import select
 import socket
 import ssl
 import urllib.request
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import yaml
@@ -255,6 +257,46 @@ def test_a_budget_holds_across_studies(federation):
     assert re.fullmatch(r"declined: .* epsilon of genomes to 4\.46\d, but its budget is 4", str(view.sites["west"]))
     assert view.reason == "the study has 2 of the 3 sites that it needs, and lacks west"
     assert sites.read("west").datasets["genomes"].spent == pytest.approx(3, abs=0.01)
+
+
+WIDE = """
+import dataclasses, os
+
+class Wide(SoftmaxRegression):
+    def model_info(self):
+        return ModelInfo((*super().model_info().tensors, TensorInfo("unused", (250_000,), "float32", "train")))
+
+    def initial_vector(self, seed):
+        rounding = 1e-6 if "ATEN_CPU_CAPABILITY" in os.environ else 0
+        unused = np.random.default_rng(seed).standard_normal(250_000) * (1 + rounding)
+        return np.append(super().initial_vector(seed)[:-250_000], unused).astype(np.float32)
+
+    def train(self, vector, examples, settings, seed):
+        result = super().train(vector[:-250_000], examples, settings, seed)
+        return dataclasses.replace(result, vector=np.append(result.vector, vector[-250_000:]))
+
+    def evaluate(self, vector, examples):
+        return super().evaluate(vector[: super().model_info().size], examples)
+
+task = Wide()
+"""
+
+
+def test_a_first_model_that_only_its_proposer_builds_travels_through_its_site(federation):
+    """STUDY-34: the model is too large for a proposal."""
+    sites, *_ = federation
+    (sites.folder / "wide").mkdir()
+    (sites.folder / "wide" / "task.py").write_text((ROOT / "examples" / "numpy_task.py").read_text() + WIDE)
+    terms = "wide/task.py --data wide --dataset patients --rounds 1 --round-timeout 1h --purpose Wide --dir north"
+    with patch.dict(os.environ, ATEN_CPU_CAPABILITY="default"):
+        digest = sites.ask(f"flobc study propose wide {terms}")["digest"]
+
+    for name in SITES:
+        sites.wait_for(name, "wide")
+        sites.run(f"flobc study approve wide --digest {digest} --dir {name}")
+    views = [sites.wait_for(name, "wide", lambda view: view.files and view.model) for name in SITES]
+    assert "another first model" not in str(views)
+    assert len({view.model for view in views}) == 1
 
 
 SCRIPT = """

@@ -8,6 +8,7 @@ import json
 import os
 import subprocess
 import sys
+import tempfile
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -30,6 +31,7 @@ class Api:
         self.requests: list[tuple[str, str | None]] = []  # the path with its query, and the header Authorization
         self.after_failure: dict[str, dict[str, Any]] = {}
         self.output = ""
+        self.volume = tempfile.TemporaryDirectory()  # that of the first validator
         api = self
 
         class Handler(BaseHTTPRequestHandler):
@@ -88,6 +90,7 @@ def serve_api() -> Iterator[Api]:
     yield served
     served.server.shutdown()
     served.server.server_close()
+    served.volume.cleanup()
 
 
 def run_job(api: Api, job: str, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
@@ -98,6 +101,7 @@ def run_job(api: Api, job: str, *arguments: str, **variables: str) -> subprocess
         "COMMON_LABELS": '{"example.org/owner": "research"}',
         "PYTHONPATH": str(ROOT),
         **variables,
+        "MODELS": f"{api.volume.name}/models",
     }
     command = [sys.executable, "-m", "flobc.ops.k8s_jobs", job, *arguments]
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
@@ -113,10 +117,16 @@ def build_capacity(values: Item) -> str:
     return get_environment(get_pod(render(values), "r1-flobc-genesis"))["CAPACITY"]
 
 
-def run_genesis_job(api: Api, values: Item) -> subprocess.CompletedProcess[str]:
-    """Run the genesis Job with the arguments and variables that the chart gives it."""
-    job = get_pod(render(values), "r1-flobc-genesis")
-    return run_job(api, "publish-genesis", *job["containers"][0]["args"], **get_environment(job))
+def run_genesis_job(api: Api, values: Item, name: str = "") -> subprocess.CompletedProcess[str]:
+    """Run a Job with the arguments and variables that the chart gives it.
+
+    By default, that is ``first-model`` for a new release, and otherwise ``genesis``. Both refuse the same values, so
+    one is enough for most tests.
+    """
+    is_new = "/api/v1/namespaces/prod/configmaps/r1-flobc-chain" not in api.objects
+    job = get_pod(render(values), f"r1-flobc-{name or ('first-model' if is_new else 'genesis')}")
+    (container,) = job["containers"]
+    return run_job(api, container["command"][-1], *container["args"], **get_environment(job))
 
 
 def enrol(
@@ -124,7 +134,6 @@ def enrol(
     role: str,
     index: int,
     per_pod: int = 1,
-    seed: int = 0,
     **variables: str,
 ) -> subprocess.CompletedProcess[str]:
     places = {name.upper(): str(folder / name) for name in ("data", "chain", "keys", "invitation")}
@@ -133,7 +142,6 @@ def enrol(
         "PYTHONPATH": str(ROOT),
         "FLOBC_INDEX": str(index),
         "PER_POD": str(per_pod),
-        "SEED": str(seed),
         **places,
         **variables,
     }

@@ -20,6 +20,7 @@ DEBIAN_PACKAGES = {
     "Fashion-MNIST": "dataset-fashion-mnist",
     "Java 17 with Maven": "default-jdk-headless maven",
     "bwrap": "bubblewrap",
+    "cc": "gcc",
     "chromium-headless-shell": "chromium-headless-shell",
     "haproxy": "haproxy",
     "javac": "default-jdk-headless",

@@ -55,8 +55,6 @@ if [ "$role" = validator ]; then
     mkdir -p "$data/models"
     if [ "$generation" -gt 1 ]; then
         python -m flobc.ops.k8s_jobs copy-first-model "$chain/genesis" "$data/models" "$(folder $((generation - 1)))"
-    else
-        python -m flobc.ops.k8s_jobs build-first-model "$chain/genesis" "$data/models" "$SEED"
     fi
     if [ -e "$chain/common-examples.npz" ]; then
         place "$chain/common-examples.npz" "$data/common-examples.npz"

@@ -46,7 +46,7 @@ flobc-{{ .role }}:{{ $image.tag | default .root.Chart.AppVersion }}
 {{- $all = merge $all (dict "explorer" $values.explorer "kafka" $values.kafka.bundled "redis" $values.redis.bundled) -}}
 {{- $options := get $all .role | default dict -}}
 {{- if has .role (list "genesis" "reconfiguration") -}}
-{{- /* They compute a first model, which must be that of the validators, and so they need the same kind of machine. */ -}}
+{{- /* They run the validators' image, and one of them binds the first validator's volume to its node or zone. */ -}}
 {{- $options = pick $values.validators "nodeSelector" "tolerations" "priorityClassName" "runtimeClassName" -}}
 {{- $options = merge $options (dict "affinity" (pick $values.validators.affinity "nodeAffinity")) $values.jobs -}}
 {{- else if has .role (list "check" "scale" "test" "archive") -}}

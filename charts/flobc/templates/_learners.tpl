@@ -60,16 +60,6 @@
     {{- with .groupName }}
     - {name: GROUP, value: {{ . | quote }}}
     {{- end }}
-    {{- if eq .role "validator" }}
-    - {name: SEED, value: {{ .root.Values.chain.seed | int64 | quote }}}
-    - {name: OMP_NUM_THREADS, value: "1"}
-    {{- with $options.launcher }}
-    - {name: FLOBC_LAUNCHER, value: {{ . | quote }}}
-    {{- end }}
-    {{- if include "flobc.hasData" . }}
-    - {name: FLOBC_DATA_DIR, value: /data-sets}
-    {{- end }}
-    {{- end }}
   securityContext: {{- toYaml .root.Values.containerSecurityContext | nindent 4 }}
   {{- /* A pod reserves the greater of this and its service's resources, so it costs nothing to use the same. */}}
   resources: {{- toYaml $options.resources | nindent 4 }}
@@ -79,8 +69,6 @@
     - {name: keys, mountPath: /keys, readOnly: true}
     {{- if eq .role "trainer" }}
     - {name: invitation, mountPath: /invitation, readOnly: true}
-    {{- else if include "flobc.hasData" . }}
-    - {name: data-sets, mountPath: /data-sets, readOnly: true} # some tasks need examples to build their model
     {{- end }}
     - {name: scripts, mountPath: /scripts, readOnly: true}
     - {name: tmp, mountPath: /tmp}

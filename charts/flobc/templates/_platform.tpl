@@ -17,6 +17,7 @@
        annotations  the chart's own
        affinity     the chart's own terms, which apply together with those of the values
        token        true if the pod uses the Kubernetes API
+       podLabels    further labels of the pod
        sidecar      for a pod that ends: "native" if it needs a service mesh, "none" if it does not
 
      Maps of the role's values override those for all pods key by key, and tolerations add up. The labels contain no
@@ -25,7 +26,7 @@
 {{- $all := .root.Values -}}
 {{- $own := include "flobc.options" . | fromYaml -}}
 {{- $mesh := get (include "flobc.sidecars" . | fromYaml) (.sidecar | default "") | default dict -}}
-{{- $labels := merge (include "flobc.selector" . | fromYaml) ($mesh.labels | default dict) ($own.podLabels | default dict) $all.podLabels $all.commonLabels -}}
+{{- $labels := merge (include "flobc.selector" . | fromYaml) (.podLabels | default dict) ($mesh.labels | default dict) ($own.podLabels | default dict) $all.podLabels $all.commonLabels -}}
 {{- $annotations := merge (dict) (.annotations | default dict) ($mesh.annotations | default dict) ($own.podAnnotations | default dict) $all.podAnnotations -}}
 {{- $affinity := mergeOverwrite (deepCopy $all.affinity) ($own.affinity | default dict) -}}
 {{- range $kind, $lists := .affinity -}}

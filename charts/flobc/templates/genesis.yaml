@@ -1,7 +1,7 @@
-{{/* The rights of the Job. Takes root, and creates: whether it creates Secrets. */}}
+{{/* The rights of the Jobs. Takes root, creates: whether they create Secrets, and claim: the first validator's. */}}
 {{- define "flobc.genesisRules" -}}
 - apiGroups: [""]
-  resources: [configmaps{{ if .creates }}, secrets{{ end }}]
+  resources: [configmaps, persistentvolumeclaims{{ if .creates }}, secrets{{ end }}]
   verbs: [create] # Kubernetes cannot restrict creation by name
 - apiGroups: [""]
   resources: [configmaps]
@@ -15,10 +15,13 @@
     - {{ include "flobc.operatorKey" .root | quote }}
     - {{ include "flobc.invitation" .root | quote }}
   verbs: [get]
+- apiGroups: [""]
+  resources: [persistentvolumeclaims]
+  resourceNames: [{{ .claim | quote }}]
+  verbs: [get]
 {{- end -}}
 
 {{- if .Values.genesis.create -}}
-{{- $name := printf "%s-genesis" (include "flobc.name" .) -}}
 {{- $ids := dict "root" . "role" "genesis" -}}
 {{- $chain := include "flobc.chainMap" . -}}
 {{- $keys := include "flobc.validatorKeys" . -}}
@@ -31,33 +34,67 @@
 {{- $creates = true -}}
 {{- end -}}
 {{- /* Some tasks need examples to build their model. Once the chain exists, a running pod may hold the volume. */ -}}
+{{- $exists := lookup "v1" "ConfigMap" .Release.Namespace $chain -}}
 {{- $party := first .Values.data.parties -}}
-{{- $data := include "flobc.dataVolume" (dict "root" . "group" $party) -}}
-{{- if and $party (lookup "v1" "ConfigMap" .Release.Namespace $chain) -}}{{- $data = "" -}}{{- end -}}
-{{- include "flobc.hookAccount" (merge (dict "rules" (include "flobc.genesisRules" (dict "root" . "creates" $creates))) $ids) }}
+{{- $partyData := include "flobc.dataVolume" (dict "root" . "group" $party) -}}
+{{- if and $party $exists -}}{{- $partyData = "" -}}{{- end -}}
+
+{{- /* The first model waits on the volume of the first validator. Its claim must not be a hook, which tools delete. */ -}}
+{{- $set := dict "name" "" "first" 0 -}}
+{{- range include "flobc.statefulSets" (dict "root" . "role" "validator") | fromYamlArray | reverse -}}
+{{- if int .count -}}{{- $set = . -}}{{- end -}}
+{{- end -}}
+{{- $validator := printf "%s-%d" $set.name (int $set.first) -}}
+{{- $claim := include "flobc.learnerClaims" (dict "root" . "role" "validator" "group" $set.group) | fromYamlArray | first -}}
+{{- $_ := set $claim.metadata "name" (printf "data-%s" $validator) -}}
+
+{{- $events := get (include "flobc.hookRoles" . | fromYaml) "genesis" -}}
+{{- $jobs := list (dict "name" "genesis" "command" "prepare-genesis" "events" $events "weight" -5 "data" $partyData "pod" (dict "group" $party)) -}}
+{{- if not (or $exists (include "flobc.laterGeneration" .)) -}}
+{{- /* Tools that only render run this Job in every sync, while the validator holds the volume. So it must share that
+       pod's node. It has that pod's label too, because then Kubernetes places it freely while there is no such pod. */ -}}
+{{- $label := dict "statefulset.kubernetes.io/pod-name" $validator -}}
+{{- $term := dict "labelSelector" (dict "matchLabels" $label) "topologyKey" "kubernetes.io/hostname" -}}
+{{- $affinity := dict "podAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" (list $term)) -}}
+{{- $pod := dict "group" $set.group "podLabels" $label "affinity" $affinity -}}
+{{- $data := include "flobc.dataVolume" (dict "root" . "group" $set.group) -}}
+{{- $jobs = append $jobs (dict "name" "first-model" "command" "publish-genesis" "events" "pre-install,pre-upgrade" "weight" -4 "data" $data "pod" $pod) -}}
+{{- end -}}
+
+{{- $rules := include "flobc.genesisRules" (dict "root" . "creates" $creates "claim" $claim.metadata.name) -}}
+{{- include "flobc.hookAccount" (merge (dict "rules" $rules) $ids) }}
+{{- range $job := $jobs }}
+{{- $data := $job.data }}
+{{- $publishes := eq $job.command "publish-genesis" }}
+{{- with $ }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $name | quote }}
+  name: {{ printf "%s-%s" (include "flobc.name" .) $job.name | quote }}
   labels: {{- include "flobc.labels" $ids | nindent 4 }}
-  annotations: {{- include "flobc.roleHook" (merge (dict "weight" -5) $ids) | nindent 4 }}
+  annotations: {{- include "flobc.hook" $job | nindent 4 }}
 spec:
   {{- include "flobc.job" . | nindent 2 }}
   podFailurePolicy: {{- include "flobc.refusal" "genesis" | nindent 4 }}
   template:
-    {{- include "flobc.pod" (merge (dict "group" $party "token" true "sidecar" "none") $ids) | nindent 4 }}
+    {{- include "flobc.pod" (merge (dict "token" true "sidecar" "none") $job.pod $ids) | nindent 4 }}
       restartPolicy: Never
       containers:
         - name: genesis
           image: {{ include "flobc.image" (dict "root" . "role" "validator") | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [python, -m, flobc.ops.k8s_jobs, publish-genesis]
+          command: [python, -m, flobc.ops.k8s_jobs, {{ $job.command }}]
           args: {{- include "flobc.genesisOptions" . | nindent 12 }}
           env:
             - {name: CHAIN, value: {{ $chain | quote }}}
             {{- with include "flobc.laterGeneration" . }}
             - {name: GENERATION, value: {{ . | quote }}}
+            {{- end }}
+            {{- if $publishes }}
+            - {name: MODELS, value: /validator/models}
+            {{- else }}
+            - {name: CLAIM, value: {{ toJson $claim | quote }}}
             {{- end }}
             - {name: VALUES, value: {{ include "flobc.jobValues" . | quote }}}
             - {name: CAPACITY, value: {{ include "flobc.capacity" . | quote }}}
@@ -87,13 +124,22 @@ spec:
           resources: {{- include "flobc.genesisResources" . | nindent 12 }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
+            {{- if $publishes }}
+            - {name: validator, mountPath: /validator}
+            {{- end }}
             {{- if $data }}
             - {name: data-sets, mountPath: /data-sets, readOnly: true}
             {{- end }}
       volumes:
         - name: tmp
           emptyDir: {medium: Memory, sizeLimit: {{ .Values.genesis.tmpSize }}} # keeps secret keys off the disk
+        {{- if $publishes }}
+        - name: validator
+          persistentVolumeClaim: {claimName: {{ $claim.metadata.name | quote }}}
+        {{- end }}
         {{- with $data }}
         {{- . | nindent 8 }}
         {{- end }}
+{{- end }}
+{{- end }}
 {{- end }}

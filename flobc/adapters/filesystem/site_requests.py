@@ -86,7 +86,7 @@ class SiteFiles:
 
     retract = remove
 
-    def submit(self, queue: Queue, name: str, request: bytes) -> None:
+    def submit(self, queue: Queue, name: str, request: bytes | memoryview) -> None:
         """Write a request into its queue's folder."""
         path = self._root / REQUESTS / queue / name
         with _translating_errors(path, "write"):

@@ -124,6 +124,17 @@ class NamespaceClient:
             create(self._namespace, body, _request_timeout=_TIMEOUT_S)
         self._report(f"stored {kind.removesuffix('s')} {name}")
 
+    def ensure_claim(self, claim: Mapping[str, Any]) -> None:
+        """Create a PersistentVolumeClaim that outlives the release, unless one with its name exists."""
+        name = claim["metadata"]["name"]
+        if self._read(self._core.read_namespaced_persistent_volume_claim, name) is not None:
+            return
+
+        body = {**claim, "metadata": {**claim["metadata"], "annotations": KEEP}}
+        with _failing_transiently():
+            self._core.create_namespaced_persistent_volume_claim(self._namespace, body, _request_timeout=_TIMEOUT_S)
+        self._report(f"stored claim {name}")
+
     def add_entries(self, secret: str, entries: Mapping[str, bytes]) -> None:
         """Add entries to a Secret that is not immutable."""
         self._patch(self._core.patch_namespaced_secret, secret, {"data": _encode(entries)})

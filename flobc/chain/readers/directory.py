@@ -59,7 +59,7 @@ class DirectoryReader(ChainReader):
         log = root / "log"
         self._log_bytes = log.stat().st_size if log.exists() else 0
         self._payloads = FilePayloads(root / "payloads")
-        model_bytes = 4 * self.genesis.model.size  # float32
+        model_bytes = 4 * self.genesis.model.longest_size  # float32
         self._models = FileModels(root / ("initial" if is_genesis_only else "models"), model_bytes)
 
         self.keys = keys

@@ -11,10 +11,10 @@ from __future__ import annotations
 import json
 import re
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import IO, Any, NamedTuple
 
 import numpy as np
 from safetensors import SafetensorError, safe_open
@@ -63,6 +63,13 @@ class TensorReport:
     checked: int
     by_value: tuple[str, ...]
     absent: tuple[str, ...]
+
+
+class Replacement(NamedTuple):
+    """New little-endian ``values`` for each tensor with this ``digest``. They have its type and shape."""
+
+    digest: bytes
+    values: bytes
 
 
 def compare_tensors(folder: Path, spec: ModelSpec, vector: Vector) -> TensorReport:
@@ -200,26 +207,43 @@ def _round(values: Vector, dtype: str) -> bytes:
     return values.astype(np.dtype(dtype if is_converted else "float32").newbyteorder("<")).tobytes()
 
 
+def replace_tensors(stream: IO[bytes], replacements: Iterable[Replacement]) -> None:
+    """Overwrite tensors in a valid safetensors file, which is open for reading and writing."""
+    values_by_digest = dict(replacements)
+    if not values_by_digest:
+        return
+    for _, digest, start in _hash_tensors(stream):
+        if digest in values_by_digest:
+            stream.seek(start)
+            stream.write(values_by_digest[digest])
+
+
 def _read_digests(folder: Path) -> Iterator[tuple[str, str, bytes]]:
     """Yield the file, the name and the digest of each tensor."""
     files = (path.relative_to(folder).as_posix() for path in folder.rglob("*.safetensors"))
     for file in sorted(filter(WEIGHTS.fullmatch, files)):
         # The library validates the header, but it returns only whole tensors, and none of bfloat16 without torch.
         try:
-            with safe_open(folder / file, "np") as tensor_file:
-                names = sorted(tensor_file.keys())
+            with safe_open(folder / file, "np"):
+                pass
         except SafetensorError as error:
             raise DataError(f"{file} is damaged ({error})") from error
 
         with (folder / file).open("rb") as stream:
-            header = json.loads(stream.read(int.from_bytes(stream.read(8), "little")))
-            data_start = stream.tell()
-            for name in names:
-                header_entry = header[name]
-                dtype = _DTYPES.get(header_entry["dtype"], header_entry["dtype"])
-                shape = (*header_entry["shape"], 2) if dtype == "complex64" else tuple(header_entry["shape"])
+            for name, digest, _ in _hash_tensors(stream):
+                yield file, name, digest
 
-                start, stop = header_entry["data_offsets"]
-                stream.seek(data_start + start)
-                pieces = (stream.read(min(_PIECE_BYTES, stop - offset)) for offset in range(start, stop, _PIECE_BYTES))
-                yield file, name, compute_tensor_digest(dtype, shape, pieces)
+
+def _hash_tensors(stream: IO[bytes]) -> Iterator[tuple[str, bytes, int]]:
+    """Yield the name, the digest and the offset of each tensor in a valid safetensors file."""
+    header = json.loads(stream.read(int.from_bytes(stream.read(8), "little")))
+    data_start = stream.tell()
+    for name in sorted(header.keys() - {"__metadata__"}):
+        header_entry = header[name]
+        dtype = _DTYPES.get(header_entry["dtype"], header_entry["dtype"])
+        shape = (*header_entry["shape"], 2) if dtype == "complex64" else tuple(header_entry["shape"])
+
+        start, stop = header_entry["data_offsets"]
+        stream.seek(data_start + start)
+        pieces = (stream.read(min(_PIECE_BYTES, stop - offset)) for offset in range(start, stop, _PIECE_BYTES))
+        yield name, compute_tensor_digest(dtype, shape, pieces), data_start + start

@@ -19,6 +19,7 @@ from __future__ import annotations
 import hashlib
 from dataclasses import dataclass
 from math import sqrt
+from typing import Protocol, runtime_checkable
 
 import numpy as np
 
@@ -51,6 +52,14 @@ class Mechanism:
     def count_least(self, size: int) -> float:
         """Return how many examples a trainer of a model with ``size`` parameters needs for a full step (PRIV-12)."""
         return _EXAMPLES_PER_NOISE * self.noise * sqrt(sqrt(size)) / sqrt(self.trainers)
+
+
+@runtime_checkable
+class _SummingTask(Protocol):
+    """One of FLoBC's own tasks, whose gradients may lie on another device."""
+
+    def sum_clipped_gradients(self, vector: Vector, examples: Examples, clip: float) -> Int64s | None:
+        """Return the result of :func:`sum_clipped`."""
 
 
 def require_gradients(task: Task) -> None:
@@ -106,19 +115,30 @@ def train_privately(
         The model after the step, as float32 of shape (D,). For ``should_stop``, each example counts as a step. A
         stopped training returns ``vector``, because the privacy account covers no sum of only some examples.
     """
-    gradient_sum = np.zeros(len(vector), np.int64)
-    num_summed = 0
-    for gradients in get_gradient_task(task).iterate_gradients(vector, examples):
-        add_clipped(np.ascontiguousarray(gradients), STEPS / mechanism.clip, gradient_sum)
-        num_summed += len(gradients)
-        if should_stop(num_summed):
-            return vector
+    if isinstance(task, _SummingTask):
+        gradient_sum = task.sum_clipped_gradients(vector, examples, mechanism.clip)
+    else:
+        gradient_sum = sum_clipped(get_gradient_task(task), vector, examples, mechanism.clip)
+    if gradient_sum is None:
+        return vector
 
     noise_key = hashlib.sha256(secret + gradient_sum.tobytes()).digest()
     gradient_sum += draw_noise(noise_key, len(gradient_sum), mechanism.noise * STEPS)
 
     factor = learning_rate / STEPS / max(len(examples), mechanism.count_least(len(vector)))
     return (vector - factor * gradient_sum).astype(np.float32)
+
+
+def sum_clipped(task: GradientTask, vector: Vector, examples: Examples, clip: float) -> Int64s | None:
+    """Return the exact sum of the examples' clipped gradients, of shape (D,), or None if the training was stopped."""
+    gradient_sum = np.zeros(len(vector), np.int64)
+    num_summed = 0
+    for gradients in task.iterate_gradients(vector, examples):
+        add_clipped(np.ascontiguousarray(gradients), STEPS / clip, gradient_sum)
+        num_summed += len(gradients)
+        if should_stop(num_summed):
+            return None
+    return gradient_sum
 
 
 @kernel

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
+from itertools import product
 from typing import Any
 
 import numpy as np
@@ -25,27 +26,50 @@ NAMES = "names in "
 _OUTPUTS = "outputs of "
 NUM_SUMS = 8
 """A layer's outputs become this many float32 numbers, which fill the 32 bytes that a genesis has for a constant."""
+_RELATIVE_STEP = 5e-5
+"""Processors change a sum of float32 by about 1e-7. The statistics of two sites' data differ by far more."""
+_PART_BYTES = 8
 _CLASS = "class "
 _MAX_NAMED = 1000
 """More classes than ImageNet has share one digest, which keeps the genesis small."""
 
 
 def digest_numbers(values: Any) -> bytes:
-    """Return a digest of an array. It ignores the last bits of real numbers, in which processors differ.
+    """Return a digest of an array. With ``is_same_constant``, it ignores the last bits, in which processors differ.
 
-    >>> digest_numbers([0.3, 2.0]) == digest_numbers([0.30000001, 2.0]) != digest_numbers([2.0, 0.3])
-    True
+    >>> first, close, other = map(digest_numbers, ([0.3, 2.0], [0.30000001, 2.0], [2.0, 0.3]))
+    >>> is_same_constant(first, close), is_same_constant(first, other)
+    (True, False)
     """
     array = np.asarray(values)
     if array.dtype.kind != "f":
         return digest_text(f"{array.shape} {hashlib.sha256(array.astype('<i8').tobytes()).hexdigest()}")
 
-    # Round only two sums, not each number: among many numbers, one always lies at the edge between two rounded values.
     # The logarithmic scale (arcsinh) keeps a large number from hiding the others. The factor for each position makes
     # the sums depend on the order of the numbers.
     terms = np.arcsinh(np.nan_to_num(array.ravel().astype(float), posinf=1, neginf=-1))
     terms *= 2 + np.cos(np.arange(array.size))
-    return digest_text(f"{array.shape} {np.abs(terms).sum():.4e} {np.abs(2 * terms + np.abs(terms)).sum():.4e}")
+    sums = np.array([np.abs(terms).sum(), np.abs(2 * terms + np.abs(terms)).sum()])
+
+    # A sum may lie at the edge between two rounded values. So each is also rounded on a grid that is shifted by half a
+    # step, and the digest has a part for each choice of grids. Close sums agree in at least one.
+    steps = np.log(np.maximum(sums, np.finfo(float).tiny)) / _RELATIVE_STEP
+    cells = (np.floor(steps + shifts).tolist() for shifts in product((0, 0.5), repeat=2))
+    return b"".join(digest_text(f"{array.shape} {cell}")[:_PART_BYTES] for cell in cells)
+
+
+def is_same_constant(own: bytes, agreed: bytes | None) -> bool:
+    """Return whether two digests of a constant agree in one of their four parts."""
+    parts = (slice(start, start + _PART_BYTES) for start in range(0, len(own), _PART_BYTES))
+    return agreed is not None and any(own[part] == agreed[part] for part in parts)
+
+
+def have_same_constants(local: ModelSpec, earlier: ModelSpec) -> bool:
+    """Return whether two chains list the same constants. The outputs of layers are left out, because they only warn."""
+    own = list_model_constants(local)
+    agreed = list_model_constants(earlier)
+    names = [name for name in {**own, **agreed} if not name.startswith(_OUTPUTS)]
+    return all(is_same_constant(own.get(name, b""), agreed.get(name)) for name in names)
 
 
 def digest_text(text: str) -> bytes:
@@ -109,14 +133,16 @@ def describe_disagreement(
     differing_names = [
         name
         for name in compared_names
-        if own[name] != agreed.get(name) and not name.startswith((LOOP_LENGTH, NAMES, _OUTPUTS))  # these only warn
+        if not is_same_constant(own[name], agreed.get(name))
+        and not name.startswith((LOOP_LENGTH, NAMES, _OUTPUTS))  # these only warn
     ]
     if not differing_names:
         return None
 
     if differing_names[0].startswith(_CLASS):
         return (
-            f"{party} numbers its classes (class_to_idx) differently from the chain, first the {differing_names[0]}; "
+            f"{party} numbers its classes (class_to_idx or id2label) differently from the chain, first the "
+            f"{differing_names[0]}; "
             'add flobc.common_classes("classes", train_set, validation_set) (`flobc docs scripts sites-must-agree`).'
         )
     if differing_names[0] == VOCABULARY:

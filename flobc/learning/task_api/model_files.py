@@ -71,6 +71,6 @@ def find_other_file(folder: Path, model: ModelSpec) -> str | None:
 def describe_other_file(name: str) -> str:
     """Return the sentence for a party whose task writes another file than the chain's."""
     return (
-        f"The model's {name} is not that of the chain; use the tokenizer, the adapter, the base's revision "
-        "(OWNER/NAME@REVISION), and the versions of transformers and peft with which the chain was created."
+        f"The model's {name} is not that of the chain; use the tokenizer, the adapter and the base's revision "
+        "(OWNER/NAME@REVISION) with which the chain was created."
     )

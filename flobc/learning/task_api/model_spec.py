@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import zip_longest
 
+from flobc.learning.task_api.computed_tensors import are_sketches_close
+from flobc.learning.task_api.model_constants import have_same_constants
 from flobc.learning.task_api.model_files import CONSTANT_PREFIX, FILE_PREFIX
 from flobc.learning.task_api.task import ModelInfo, TensorInfo
 from flobc.numerics.codecs.registry import Codec, get_codec, get_step_codec
 from flobc.numerics.codecs.signs import SignCodec
 from flobc.numerics.codecs.steps import StepCoding
 from flobc.numerics.flat_vectors import Layout
-from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec
+from flobc.protocol.genesis import ComputedTensor, Genesis, ModelSpec, TensorSpec
 
 
 def _build_tensor(tensor: TensorInfo) -> TensorSpec:
@@ -27,7 +30,38 @@ def build_model_spec(info: ModelInfo, chunk_size: int) -> ModelSpec:
     tensors = [_build_tensor(tensor) for tensor in info.tensors]
     tensors += [_build_digest_entry(FILE_PREFIX + name, digest) for name, digest in info.files]
     tensors += [_build_digest_entry(CONSTANT_PREFIX + name, digest) for name, digest in info.constants]
-    return ModelSpec(tuple(tensors), info.size, chunk_size)
+    computed = (
+        ComputedTensor(each.name, each.sketch, bool(each.values)) for each in info.tensors if each.sketch is not None
+    )
+    return ModelSpec(tuple(tensors), info.size, chunk_size, tuple(computed))
+
+
+def find_difference(local: ModelSpec, agreed: ModelSpec) -> tuple[TensorSpec | None, TensorSpec | None] | None:
+    """Return the first entries in which a party's model is not the chain's, or None if it is (CHAIN-19).
+
+    An entry is None if that model has fewer. Constants are left out, and computed tensors need only be close.
+    """
+    local_sketches = {tensor.name: tensor.sketch for tensor in local.computed}
+    agreed_sketches = {tensor.name: tensor.sketch for tensor in agreed.computed}
+
+    def is_alike(own: TensorSpec, other: TensorSpec) -> bool:
+        if own.name != other.name or own.name not in local_sketches or own.name not in agreed_sketches:
+            return own == other
+        # The sketch of a quantised weight covers its scales, so it counts even if the digests are equal. One of the
+        # scales is a text, whose length varies.
+        has_same_form = replace(own, digest=other.digest) == other or not local_sketches[own.name]
+        return has_same_form and are_sketches_close(agreed_sketches[own.name], local_sketches[own.name], own.dtype)
+
+    for own, other in zip_longest(list_without_constants(local), list_without_constants(agreed)):
+        if not (own and other and is_alike(own, other)):
+            return own, other
+    return None
+
+
+def is_same_model(local: ModelSpec, earlier: ModelSpec) -> bool:
+    """Return whether two chains have the same model, although other machines may have described it."""
+    is_laid_out_alike = local.chunk_size == earlier.chunk_size and find_difference(local, earlier) is None
+    return is_laid_out_alike and have_same_constants(local, earlier)
 
 
 def list_without_constants(model: ModelSpec) -> list[TensorSpec]:

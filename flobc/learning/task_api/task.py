@@ -11,7 +11,7 @@ import hashlib
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property, partial
 from math import prod
 from pathlib import Path
@@ -60,6 +60,9 @@ class TensorInfo:
             aggregated too, and variances are never negative. ``frozen`` tensors never change and are not sent.
         digest: Only for ``frozen`` tensors: the result of ``compute_tensor_digest``, which makes sure that all parties
             use the same values.
+        sketch: Only for a ``frozen`` tensor that is computed, so that its last bits depend on the machine: sums by
+            which parties compare it instead. FLoBC sets this for torch modules.
+        values: The little-endian elements of such a tensor, if the chain stores them for exports.
     """
 
     name: str
@@ -67,6 +70,8 @@ class TensorInfo:
     dtype: str
     kind: TensorKind
     digest: bytes = b""
+    sketch: bytes | None = field(default=None, repr=False)
+    values: bytes = field(default=b"", repr=False)
 
     @property
     def size(self) -> int:

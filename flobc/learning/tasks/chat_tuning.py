@@ -25,12 +25,13 @@ from flobc.learning.data.task_uri import ALL_WEIGHTS, ENCODING, TUNINGS, TaskUri
 from flobc.learning.frameworks.chat_templates import encode_chats, encode_question
 from flobc.learning.frameworks.huggingface import ADAPTER_TUNING, FINE_TUNING, Checkpoint, add_adapter
 from flobc.learning.frameworks.pytorch.batches import Batch, load_batch
+from flobc.learning.frameworks.pytorch.computed_tensors import find_other_tensor
 from flobc.learning.frameworks.pytorch.determinism import own_randomness
 from flobc.learning.frameworks.pytorch.device import get_device
 from flobc.learning.frameworks.pytorch.distinct_tokens import computing_distinct_tokens
 from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule
 from flobc.learning.frameworks.pytorch.huggingface_files import import_library, load_files, load_tokenizer, quietly
-from flobc.learning.frameworks.pytorch.model_factory import compute_digest, read_vector
+from flobc.learning.frameworks.pytorch.model_factory import read_vector
 from flobc.learning.frameworks.pytorch.model_probe import ModelTraits
 from flobc.learning.frameworks.pytorch.nested_labels import require_tensor
 from flobc.learning.frameworks.pytorch.objectives import IGNORED, OBJECTIVES
@@ -305,7 +306,7 @@ def _choose_precision(base: str) -> dict[str, Any]:
 def _load_adapter(folder: Path, options: Mapping[str, Any]) -> Any:
     """Return an exported adapter on its base, which must be the chain's (CHAIN-19)."""
     try:
-        tensors = decode_genesis((folder / "genesis").read_bytes(), str(folder)).model.tensors
+        model = decode_genesis((folder / "genesis").read_bytes(), str(folder)).model
     except (OSError, ProtocolError) as error:
         raise UsageError(f"Cannot read the genesis in {folder} ({error}); export the model again.") from error
 
@@ -316,11 +317,10 @@ def _load_adapter(folder: Path, options: Mapping[str, Any]) -> Any:
         raise UsageError(f"The base model {base} is not on this machine; {advice}")
 
     module = load_files(peft.AutoPeftModelForCausalLM, str(folder), **options)
-    state = module.state_dict()
-    for tensor in tensors:
-        is_of_base = tensor.kind == "frozen" and tensor.name != ENCODING and not tensor.name.startswith(DIGEST_PREFIXES)
-        if is_of_base and (tensor.name not in state or compute_digest(state[tensor.name]) != tensor.digest):
-            raise UsageError(f"The base model {base} differs from the chain's in {tensor.name}; {advice}")
+    frozen = (each for each in model.tensors if each.kind == "frozen" and each.name != ENCODING)
+    of_base = [each for each in frozen if not each.name.startswith(DIGEST_PREFIXES)]
+    if name := find_other_tensor(module, of_base, model.computed):
+        raise UsageError(f"The base model {base} differs from the chain's in {name}; {advice}")
     return module
 
 

@@ -21,9 +21,9 @@ from pkgutil import resolve_name
 from flobc.errors import FlobcError, TransientError
 
 JOBS = {
+    "prepare-genesis": "genesis:prepare_genesis",
     "publish-genesis": "genesis:publish_genesis",
     "check-genesis": "upgrade_check:check_genesis",
-    "build-first-model": "first_model:build_first_model",
     "copy-first-model": "first_model:copy_first_model",
     "create-keys": "keys:create_keys",
     "approve-values": "reconfiguration:approve_values",

@@ -1,5 +1,9 @@
 """Creates a chain's genesis and keys, and stores them in Kubernetes.
 
+Two Jobs do this (ADR 116). The first refuses wrong values, and stores the keys and the volume claim of the first
+validator. The second mounts that claim, leaves the first model there, and stores the genesis. The other validators
+fetch the model. The second Job builds the chain again, because the first has no place where a model could wait.
+
 Every step is idempotent and reuses stored keys. All pods wait for the ConfigMap with the genesis, so it is stored last.
 Nothing is stored if the values are refused, for example because the model exceeds the release's CAPACITY.
 If OPERATOR_KEY is set, new trainers need an invitation to join, and the Job stores one.
@@ -20,12 +24,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
+from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.kubernetes.namespace import RETRY_S, NamespaceClient, StoredObject
 from flobc.chain.invitations import create_invitation, load_invitation
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import SHARD_SIZES
-from flobc.errors import TransientError, UsageError
+from flobc.errors import DataError, TransientError, UsageError
 from flobc.learning.data.partitioning import BY_SITE
 from flobc.learning.task_api.common_examples import FILE_NAME
 from flobc.learning.user_code.task_code import validate_same_code
@@ -52,8 +57,8 @@ _MAX_ENTRIES_BYTES = 2**20 - 2**10
 """Kubernetes allows 1 MiB, of which the settings of the division need a little."""
 
 
-def publish_genesis(options: Sequence[str]) -> None:
-    """Create and store the chain, or check that an existing one can continue with the release's values.
+def prepare_genesis(options: Sequence[str]) -> None:
+    """Store the keys and the first validator's claim for a new chain, or check that an existing one can continue.
 
     Args:
         options: The options of ``flobc ops genesis``, except those for trainers and data.
@@ -76,6 +81,44 @@ def publish_genesis(options: Sequence[str]) -> None:
     _require_provided(client)
     with tempfile.TemporaryDirectory() as folder:
         _create(client, options, values, Path(folder))
+    client.ensure_claim(json.loads(os.environ["CLAIM"]))
+
+
+def publish_genesis(options: Sequence[str]) -> None:
+    """Create a chain unless it exists: write its first model to the folder MODELS, and then store its genesis.
+
+    Args:
+        options: As for ``prepare_genesis``.
+
+    Raises:
+        FlobcError: If the values are refused, or Kubernetes fails.
+    """
+    client = open_namespace(_read_labels())
+    if client.find("configmaps", os.environ["CHAIN"]) is not None:
+        print("the chain exists already")
+        return
+
+    _require_provided(client)
+    with tempfile.TemporaryDirectory() as folder:
+        chain = _create(client, options, read_release_values(), Path(folder))
+        _hand_over(chain.genesis, Path(folder, "chain", "initial"), Path(os.environ["MODELS"]))
+        if chain.operator is not None:
+            ensure_invitation(client, chain.genesis, chain.operator, Path(folder))
+    client.create("configmaps", os.environ["CHAIN"], chain.entries, chain.annotations, texts=chain.division_settings)
+
+
+def _hand_over(genesis: Genesis, source: Path, target: Path) -> None:
+    """Copy the chain's first vectors piece by piece to a validator's folder of models."""
+    try:
+        target.mkdir(exist_ok=True)
+        for digest in genesis.first_vectors:
+            vector = FileModels(source).open(digest)
+            assert vector is not None
+            FileModels(target).put_pieces(digest, vector)
+    except OSError as error:
+        raise DataError(
+            f"Cannot write the first model to the first validator's volume ({error.strerror}); free space on it."
+        ) from error
 
 
 def _read_labels() -> dict[str, str]:
@@ -125,8 +168,19 @@ def _require_founders(client: NamespaceClient, values: ReleaseValues) -> None:
             )
 
 
-def _create(client: NamespaceClient, options: Sequence[str], values: ReleaseValues, folder: Path) -> None:
-    """Create a new chain in the temporary ``folder``, and store its keys, invitation and genesis in Kubernetes.
+@dataclass(frozen=True)
+class _NewChain:
+    """A chain whose keys are stored, with the operator's key and the contents of its ConfigMap."""
+
+    genesis: Genesis
+    operator: Identity | None
+    entries: dict[str, bytes]
+    annotations: dict[str, str]
+    division_settings: dict[str, str]
+
+
+def _create(client: NamespaceClient, options: Sequence[str], values: ReleaseValues, folder: Path) -> _NewChain:
+    """Create a new chain below the temporary ``folder``, and store its keys in Kubernetes.
 
     Keys that are already in a Secret are reused. ``options`` are those of ``flobc ops genesis``.
     """
@@ -160,13 +214,11 @@ def _create(client: NamespaceClient, options: Sequence[str], values: ReleaseValu
     division = divide_data(genesis, values, division_settings, None)
     entries = _read_entries(root)
 
-    # Refused values must leave no keys behind, so these are stored only now. The ConfigMap comes last.
+    # Refused values must leave no keys behind, so these are stored only now.
     for secret in missing_secrets:
         secret.store(client, root)
-    if operator is not None:
-        if operator_secret is None:
-            client.create("secrets", os.environ["OPERATOR_KEY"], {"operator": (folder / "operator").read_bytes()})
-        ensure_invitation(client, genesis, operator, folder)
+    if operator is not None and operator_secret is None:
+        client.create("secrets", os.environ["OPERATOR_KEY"], {"operator": (folder / "operator").read_bytes()})
 
     annotations = {
         OPTIONS: " ".join(options),
@@ -175,7 +227,7 @@ def _create(client: NamespaceClient, options: Sequence[str], values: ReleaseValu
         FIXED: json.dumps(values.fixed),
         **_build_division_annotations(division, values),
     }
-    client.create("configmaps", os.environ["CHAIN"], entries, annotations, texts=division_settings)
+    return _NewChain(genesis, operator, entries, annotations, division_settings)
 
 
 def _read_entries(root: Path) -> dict[str, bytes]:

@@ -71,7 +71,7 @@ from flobc.ops.local.kafka import start_kafka
 from flobc.ops.local.launcher import HOST, Launch, start_together, stop_processes
 from flobc.ops.local.redis import start_redis
 from flobc.preparation.data_shards import build_shards, warn_of_small_shards
-from flobc.preparation.genesis_builder import RequireRoom, prepare_chain, state_budget
+from flobc.preparation.genesis_builder import RequireRoom, list_first_vectors, prepare_chain, state_budget
 from flobc.preparation.member_names import NO_NAMES, GivenNames
 from flobc.preparation.resolve import note_codec_reason
 from flobc.preparation.run_sites import list_sites, name_sites
@@ -162,7 +162,8 @@ def create_system(
     if prepared.common_examples is not None:
         write_atomically(root / COMMON_EXAMPLES_DATA_FILE, [encode_common_examples(prepared.common_examples)])
     (root / "initial").mkdir(exist_ok=True)
-    FileModels(root / "initial").put(prepared.genesis.initial_model, prepared.initial_model)
+    for digest, vector in list_first_vectors(task, prepared.genesis, prepared.initial_model).items():
+        FileModels(root / "initial").put(digest, vector)
     for index in range(ledgers):
         (root / "nodes" / f"ledger-{index}").mkdir(parents=True, exist_ok=True)
     settings = note_codec_reason(settings, prepared.settings)

@@ -49,7 +49,7 @@ from flobc.numerics.thread_pool import available_cores, inline
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import LazyChunks, Payload
 from flobc.preparation.data_shards import Shards
-from flobc.preparation.genesis_builder import PreparedChain
+from flobc.preparation.genesis_builder import PreparedChain, list_first_vectors
 from flobc.protocol.best_model import BestModel, choose_best, get_merit, get_monitored
 from flobc.protocol.consensus.presence import is_over
 from flobc.protocol.consensus.state import ChainState, build_initial_state, exceeds_norm_bound
@@ -163,12 +163,13 @@ class SimulationEngine:
         self.speeds = self.behaviour.speeds
         self._attackers = {prepared.trainers[index].public_key for index in self.behaviour.attacks}
 
-        if stores.models.get(genesis.initial_model) is None:
-            stores.models.put(genesis.initial_model, prepared.initial_model)
+        for digest, vector in list_first_vectors(prepared.task, genesis, prepared.initial_model).items():
+            if stores.models.get(digest) is None:
+                stores.models.put(digest, vector)
         release(prepared.initial_model)
         self._engine = self._build_learning_engine()
         pruned_payloads = None if stores.keep_payloads else stores.payloads
-        self._retention = Retention(self._engine, pruned_payloads, genesis.initial_model, serves_trainers=True)
+        self._retention = Retention(self._engine, pruned_payloads, genesis.first_vectors, serves_trainers=True)
 
         self.log = SharedLog(stores.log, build_initial_state(genesis), remembers=self.lags, on_append=self._on_append)
         self.log.subscribe(on_commit=self._record_block)

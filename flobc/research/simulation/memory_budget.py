@@ -13,6 +13,7 @@ from pathlib import Path
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads
 from flobc.chain.run_directory import Stores, open_residual_files
 from flobc.host.process_memory import FLOAT32_BYTES, measure_free_bytes
+from flobc.learning.frameworks.pytorch.device import uses_gpu
 from flobc.numerics.thread_pool import available_cores
 from flobc.protocol.genesis import Genesis
 
@@ -42,7 +43,13 @@ def count_model_bytes(genesis: Genesis) -> int:
 
 
 def count_workers(genesis: Genesis) -> int:
-    """Return how many threads can train at once: one per core, or fewer if there is too little memory."""
+    """Return how many threads can train at once: one per core, or fewer if there is too little memory.
+
+    On a GPU it is one, because each thread has its own model and optimizer there, and kernels take turns anyway.
+    """
+    if uses_gpu():
+        return 1
+
     cores = available_cores()
     training_bytes = TRAINING_COPIES * count_model_bytes(genesis)
     max_workers_in_memory = max(1, measure_free_bytes() // training_bytes)

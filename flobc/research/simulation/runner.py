@@ -16,7 +16,7 @@ import numpy as np
 from flobc.adapters.experiment_trackers import Tracker, open_tracker
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.directory_locks import lock_directory
-from flobc.adapters.filesystem.stores import FilePayloads
+from flobc.adapters.filesystem.stores import FileModels, FilePayloads
 from flobc.chain.annotations import SiteNodes
 from flobc.chain.machine_info import describe_machine
 from flobc.chain.named_code import mark_own
@@ -45,13 +45,20 @@ from flobc.learning.data.site_results import measure_scripts
 from flobc.learning.frameworks.pytorch.device import set_device
 from flobc.learning.task_api.calls import assign_all_nodes, closing_task, prefers_many
 from flobc.learning.task_api.capabilities import ProcessTask, SerialTask, has_capability
+from flobc.learning.task_api.model_spec import is_same_model
 from flobc.learning.task_api.task import DatasetExamples, Task
 from flobc.learning.task_api.triggers import Probe, build_probes
 from flobc.learning.tasks import get_task
 from flobc.learning.user_code.task_code import validate_same_code
 from flobc.node.mapped_vectors import move_to_file
 from flobc.preparation.data_shards import Shards, build_shards, find_source, list_data_notes, warn_of_small_shards
-from flobc.preparation.genesis_builder import PreparedChain, derive_identities, prepare_chain, validate_same_model
+from flobc.preparation.genesis_builder import (
+    PreparedChain,
+    derive_identities,
+    is_same_first_model,
+    prepare_chain,
+    validate_same_model,
+)
 from flobc.preparation.member_names import order_by_site
 from flobc.preparation.resolve import describe_settings, end_at, fit_training, note_codec_reason
 from flobc.preparation.run_sites import list_sites
@@ -59,7 +66,7 @@ from flobc.preparation.stored_encoding import record_data, restore_encoding
 from flobc.protocol.best_model import get_monitored
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.trainer_sampling import count_sample
-from flobc.protocol.genesis import get_chain_id
+from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import SEED_BYTES, Identity
 from flobc.protocol.params import get_sizes, set_sizes
 from flobc.research.attacks.registry import read_attacks
@@ -531,6 +538,7 @@ def prepare_run(
             names=stored_genesis.names,
         )
         prepared = dataclasses.replace(prepared, genesis=genesis, names={**prepared.names, **stored_genesis.names})
+        prepared = _adopt_first_model(root, prepared, stored_genesis)
         validate_same_run(root, prepared)
         validate_same_task(root, prepared, shards)
     get_monitored(prepared.genesis, settings.monitor)  # raises for an unknown metric, before anything is written
@@ -539,6 +547,25 @@ def prepare_run(
     if has_room(prepared.genesis, settings.trainers) and prepared.initial_model.nbytes <= LARGE_BYTES:
         return prepared
     return dataclasses.replace(prepared, initial_model=move_to_file(prepared.initial_model))
+
+
+def _adopt_first_model(root: Path, prepared: PreparedChain, stored: Genesis) -> PreparedChain:
+    """Return the chain with the stored run's first model, if this machine builds the same one but for rounding."""
+    if prepared.genesis.first_vectors == stored.first_vectors and prepared.genesis.model == stored.model:
+        return prepared
+    first_model = FileModels(root / "models").get(stored.initial_model)
+    if first_model is None or not is_same_model(prepared.genesis.model, stored.model):
+        return prepared
+    if not is_same_first_model(first_model, prepared.initial_model, stored.model):
+        return prepared
+
+    genesis = dataclasses.replace(
+        prepared.genesis,
+        model=stored.model,
+        initial_model=stored.initial_model,
+        computed_tensors=stored.computed_tensors,
+    )
+    return dataclasses.replace(prepared, genesis=genesis, initial_model=first_model)
 
 
 def validate_same_run(root: Path, prepared: PreparedChain) -> None:

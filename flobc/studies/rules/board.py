@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
 from flobc.errors import MAX_QUOTED, DataError, RemoteProtocolError, UsageError
+from flobc.learning.task_api.model_spec import is_same_model
 from flobc.protocol.encoding import decode
 from flobc.studies.rules.reports import (
     STRANGER,
@@ -433,7 +434,7 @@ def _validate_origin(proposal: Proposal, earlier: BoardStudy | None) -> None:
         and earlier.started is not None
         and earlier.proposed.proposal.rounds
         and find_reported_model(earlier.started, earlier.reports, earlier.statuses) == proposal.start_digest
-        and earlier.proposed.proposal.genesis.model == proposal.genesis.model,
+        and is_same_model(proposal.genesis.model, earlier.proposed.proposal.genesis.model),
         "the sites of the earlier study have not reported this model",
     )
 

@@ -102,6 +102,6 @@ def describe_proposal(proposal: Proposal) -> dict[str, Any]:
         "task": proposal.genesis.task,
         "schema": proposal.schema.decode(errors="replace"),
         "files": {name: content.decode() for name, content in proposal.files.items()},
-        "bytes_of_weights": len(proposal.start.vector) if proposal.start else 0,
+        "bytes_of_weights": len(proposal.start.vector if proposal.start else proposal.first_model),
         "bytes_of_common_examples": len(proposal.common_examples),
     }

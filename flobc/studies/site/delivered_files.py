@@ -90,7 +90,7 @@ def verify_result(study: StartedStudy, folder: Path) -> VerifiedResult:
                 f"The study's model is that of round {model_height}, but its best one is that of round {best_height}."
             )
 
-        vector_digests = (study.genesis.initial_model, *(digest for header in headers for digest in header.vectors))
+        vector_digests = (*study.genesis.first_vectors, *(digest for header in headers for digest in header.vectors))
         proven_files = list_proven(reader.study_proof) if reader.study_proof and find_study(reader) else ()
         chain_files = build_chain_inventory(reader, vector_digests, proven_files, is_replayed=is_replayed)
 

@@ -17,6 +17,7 @@ from __future__ import annotations
 import json
 import secrets
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
@@ -25,6 +26,7 @@ from typing import TypeVar
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.key_files import create_private_file
 from flobc.adapters.filesystem.site_requests import PUBLIC, REQUESTS
+from flobc.adapters.filesystem.stores import get_model_name
 from flobc.errors import DataError, OldVersionError, UsageError
 from flobc.learning.data.party_files import new_directory, require_new
 from flobc.ports.sites import QUEUES
@@ -42,6 +44,8 @@ SECRETS = "secrets.json"
 RESULTS = "results"
 """The public folder with the model and the chain of each finished study, by its name."""
 MODEL = "model"
+_PROPOSING_S = 3600
+"""A vector is given before its proposal, which reaches the board within this time, or never."""
 _POLICY_HEAD = """\
 # The site reads this file again whenever it changes. `flobc docs sites` describes all keys.
 slots: {slots}  # studies at once; each needs one port, counted from the card's
@@ -145,8 +149,19 @@ class SiteDirectory:
         write_atomically(self._state, [encode_document(state)])
 
     def list_models(self) -> list[Path]:
-        """Return the folders of the exported models from which a study can start."""
-        return [*self.public.glob(f"{RESULTS}/*/{MODEL}"), *self.root.glob("models/*")]
+        """Return the folders of the exported models from which a study can start, and the files of given vectors."""
+        return [*self.public.glob(f"{RESULTS}/*/{MODEL}"), *self.root.glob("models/*"), *self._list_given_vectors()]
+
+    def drop_given_vectors(self, needed: Iterable[bytes], now_s: float) -> None:
+        """Delete the vectors that researchers have given the site, except new ones and those with these digests."""
+        needed_names = set(map(name_given_vector, needed))
+        for path in self._list_given_vectors():
+            with suppress(OSError):  # the next call tries again
+                if path.name not in needed_names and path.lstat().st_mtime < now_s - _PROPOSING_S:
+                    path.unlink()
+
+    def _list_given_vectors(self) -> list[Path]:
+        return list((self.root / REQUESTS / "proposals").glob(".*.model"))
 
     def _read(self, path: Path) -> bytes:
         try:
@@ -155,6 +170,11 @@ class SiteDirectory:
             raise DataError(f"There is no {path}; create a site with: flobc site init NAME") from error
         except OSError as error:
             raise DataError(f"Cannot read {path}: {error.strerror}; check its permissions.") from error
+
+
+def name_given_vector(digest: bytes) -> str:
+    """Return the name under which a researcher leaves a first vector among the proposals. Hidden, it is no request."""
+    return f".{get_model_name(digest)}"
 
 
 def create_site(

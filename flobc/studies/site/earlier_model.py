@@ -13,6 +13,7 @@ from flobc.chain.genesis_file import load_genesis_file
 from flobc.errors import UsageError
 from flobc.learning.data.table_encoding import FORMAT, TableEncoding, read_encoding
 from flobc.learning.data.task_uri import ENCODING, PREFIX, TaskUri, parse_data_name
+from flobc.learning.task_api.model_spec import is_same_model
 from flobc.model_export.export import export_folder
 from flobc.model_export.folder import MANIFEST, VECTOR, is_model_folder
 from flobc.model_export.proof import verify_model
@@ -140,21 +141,24 @@ def continue_task(origin: Origin, asked: TaskUri) -> TaskUri:
     )
 
 
+def has_room(proposal: Proposal, size_bytes: int) -> bool:
+    """Return whether a proposal's record can hold this many more bytes."""
+    return len(encode(proposal)) + size_bytes + _RECORD_OVERHEAD_BYTES <= MAX_RECORD_BYTES
+
+
 def start_from(proposal: Proposal, origin: Origin) -> Proposal:
     """Return the proposal with the earlier model as its first model. The weights are included if they fit the record.
 
     Raises:
         UsageError: If the proposal's task has another model.
     """
-    if proposal.genesis.model != origin.genesis.model:
+    if not is_same_model(proposal.genesis.model, origin.genesis.model):
         raise UsageError(
             "The earlier model has other tensors, or reads its data otherwise, than the study's; use the task and the "
             "FLoBC version with which it was trained."
         )
 
-    fits_in_record = (
-        origin.vector and len(encode(proposal)) + len(origin.vector) + _RECORD_OVERHEAD_BYTES <= MAX_RECORD_BYTES
-    )
+    fits_in_record = origin.vector and has_room(proposal, len(origin.vector))
     if fits_in_record:
         logger.warning("All members, and Kafka's operator, can read the earlier model in the proposal.")
     else:

@@ -5,7 +5,7 @@
     input/job.json      what to do               work/check.json   what the job has found
     input/proposal      the proposal
     input/code/         its code and schema
-    input/models/       its earlier model
+    input/models/       its first vectors
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from flobc.learning.user_code.importing import REQUIREMENTS
 from flobc.model_export.folder import MANIFEST, VECTOR
 from flobc.protocol.encoding import encode
 from flobc.studies.rules.checks import Check, build_failure
+from flobc.studies.site.directory import name_given_vector
 from flobc.study_proof.proposals import SCHEMA
 from flobc.study_proof.records import MAX_RECORD_BYTES, Proposal
 
@@ -100,7 +101,8 @@ def write_job_input(folder: Path, proposal: Proposal, plan: JobPlan, models: Ite
         folder: The input folder, which the study can only read.
         proposal: The study, with its code and schema.
         plan: What the site adds to it.
-        models: The folders of the site's exported models, of which one may be the study's first model.
+        models: The folders of the site's exported models, and the files of vectors that its researchers have given
+            it. They may include the study's first vectors.
     """
     code = {**proposal.files, SCHEMA: proposal.schema, REQUIREMENTS: "\n".join(proposal.requirements).encode()}
     contents = {JOB_PLAN: plan.model_dump_json(indent=2).encode(), PROPOSAL: encode(proposal)}
@@ -109,19 +111,35 @@ def write_job_input(folder: Path, proposal: Proposal, plan: JobPlan, models: Ite
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_bytes(content)
 
-    if proposal.start is None:
-        return
-    digest = proposal.genesis.initial_model
+    genesis = proposal.genesis
+    included = {
+        genesis.initial_model: proposal.start.vector if proposal.start else proposal.first_model,
+        genesis.computed_tensors: proposal.computed_tensors,
+    }
+    sources = list(models)
     (folder / MODELS).mkdir()
-    if proposal.start.vector:
-        (folder / MODELS / get_model_name(digest)).write_bytes(proposal.start.vector)
-    elif (source := _find_vector(digest, models)) is not None:
-        shutil.copyfile(source, folder / MODELS / get_model_name(digest))
+    for digest in genesis.first_vectors:
+        target = folder / MODELS / get_model_name(digest)
+        if included[digest]:
+            target.write_bytes(included[digest])
+        elif (source := _find_vector(digest, sources)) is not None:
+            copy = shutil.copyfile if source.name == VECTOR else _copy_regular
+            copy(source, target)
+
+
+def _copy_regular(source: Path, target: Path) -> None:
+    """Copy a file unless it is a link or a pipe. A researcher may have left it, and a link may lead to a secret."""
+    if source.is_symlink() or not source.is_file():
+        return
+    with open(os.open(source, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file, target.open("wb") as copy:
+        shutil.copyfileobj(file, copy)
 
 
 def _find_vector(digest: bytes, models: Iterable[Path]) -> Path | None:
-    for folder in models:
+    for path in models:
+        if path.name == name_given_vector(digest):
+            return path
         with suppress(OSError, ValueError, KeyError, TypeError):  # the job checks the digest, and names the remedy
-            if json.loads((folder / MANIFEST).read_bytes())["model_digest"] == digest.hex():
-                return folder / VECTOR
+            if json.loads((path / MANIFEST).read_bytes())["model_digest"] == digest.hex():
+                return path / VECTOR
     return None

@@ -6,11 +6,12 @@ import secrets
 import shlex
 import sys
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import chdir, contextmanager, nullcontext, redirect_stdout
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from flobc.adapters.filesystem.stores import encode_model
 from flobc.config.parameters import Given
 from flobc.config.value_types import NO_COMMON_EXAMPLES
 from flobc.errors import UsageError
@@ -18,9 +19,11 @@ from flobc.learning.data.task_uri import TaskUri
 from flobc.learning.frameworks.script.common_values import require_public
 from flobc.learning.task_api.capabilities import PartitionedTask, has_capability
 from flobc.learning.task_api.common_examples import encode_common_examples
+from flobc.learning.task_api.computed_tensors import compute_sketch
+from flobc.learning.task_api.task import Vector
 from flobc.learning.user_code.task_code import COMMON_SUFFIX, find_task_code
 from flobc.learning.user_code.task_names import SCRIPT, split_flower_name, split_script_name
-from flobc.preparation.genesis_builder import FEWEST_HIDING, build_genesis, warn_of_single_step
+from flobc.preparation.genesis_builder import FEWEST_HIDING, build_genesis, list_first_vectors, warn_of_single_step
 from flobc.preparation.resolve import explain_masking_minimum, resolve
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.params import MIN_MASKED_UPDATES
@@ -31,7 +34,7 @@ from flobc.studies.results.measuring import describe_site, is_cheap_alone
 from flobc.studies.rules.board import MAX_OPEN_PROPOSALS
 from flobc.studies.rules.policy import FEWEST_VALIDATORS
 from flobc.studies.site.common_examples import choose_common_examples
-from flobc.studies.site.earlier_model import Origin, continue_task, start_from
+from flobc.studies.site.earlier_model import Origin, continue_task, has_room, start_from
 from flobc.studies.site.proposal_disclosure import Sample, describe_data, describe_model, reading_public_examples
 from flobc.study_proof.documents import explaining, validate_names
 from flobc.study_proof.federation import Card, FederationVersion
@@ -41,6 +44,8 @@ from flobc.text.did_you_mean import suggest
 
 _SERIES_DEADLINE_GAP_S = 24 * 3600
 """The time between the deadlines in a series. After the default week, standing consent still covers the eighth."""
+
+OnTooLarge = Callable[[bytes, Vector], None]
 
 
 @dataclass(frozen=True)
@@ -81,6 +86,8 @@ def build_proposal(
     given: Given,
     sample: Sample,
     origin: Origin | None = None,
+    *,
+    on_too_large: OnTooLarge = lambda _digest, _vector: None,
 ) -> Proposal:
     """Build the proposal of one study.
 
@@ -91,6 +98,7 @@ def build_proposal(
         given: The researcher's parameters for the chain and the training.
         sample: The data from which the model may be described.
         origin: The earlier model from which the study starts, if any.
+        on_too_large: Gets each first vector for which the proposal has no room, so that it can travel otherwise.
 
     Returns:
         The unsigned proposal. Its genesis has a fresh salt, and no members yet.
@@ -134,7 +142,8 @@ def build_proposal(
             common = choose_common_examples(terms.common_examples, sample.examples, settings, loaded_task)
 
         # The genesis has no validators and trainers yet, because their keys come with the sites' consents.
-        genesis, _ = build_genesis(settings, loaded_task, (), (), common_examples=common)
+        genesis, first_model = build_genesis(settings, loaded_task, (), (), common_examples=common)
+        vectors = list_first_vectors(loaded_task, genesis, first_model)
         warn_of_single_step(settings.training, settings.params)
         code = find_task_code(task_name)
         files = {} if code is None else code.read_files()
@@ -165,11 +174,39 @@ def build_proposal(
         keep_updates=terms.keep_updates,
         common_examples=b"" if common is None else encode_common_examples(common),
     )
-    return proposal if origin is None else start_from(proposal, origin)
+    if origin is not None:
+        proposal = start_from(proposal, origin)
+    return _add_first_vectors(proposal, vectors, on_too_large) if terms.is_training else proposal
+
+
+def _add_first_vectors(proposal: Proposal, vectors: Mapping[bytes, Vector], on_too_large: OnTooLarge) -> Proposal:
+    """Return the proposal with those of the task's first vectors that fit into its record (STUDY-34)."""
+    genesis = proposal.genesis
+    if proposal.start is None:
+        first_model = vectors[genesis.initial_model]
+        if has_room(proposal, first_model.nbytes):
+            proposal = replace(proposal, first_model=bytes(encode_model(first_model)))
+        else:
+            proposal = replace(proposal, first_model_sketch=compute_sketch(first_model))
+            on_too_large(genesis.initial_model, first_model)
+
+    computed = vectors.get(genesis.computed_tensors)
+    if computed is not None and has_room(proposal, computed.nbytes):
+        proposal = replace(proposal, computed_tensors=bytes(encode_model(computed)))
+    elif computed is not None:
+        on_too_large(genesis.computed_tensors, computed)
+    return proposal
 
 
 def build_series(
-    version: FederationVersion, terms: Terms, task: str | TaskUri, given: Given, sample: Sample, origin: Origin | None
+    version: FederationVersion,
+    terms: Terms,
+    task: str | TaskUri,
+    given: Given,
+    sample: Sample,
+    origin: Origin | None,
+    *,
+    on_too_large: OnTooLarge = lambda _digest, _vector: None,
 ) -> list[Proposal]:
     """Return the same proposal once for each invited site, with this site held out.
 
@@ -191,7 +228,13 @@ def build_series(
         validate_names(*(name_fold(terms.name, card.name) for card in invited_cards))
 
     first_proposal = build_proposal(
-        version, replace(terms, held_out=(invited_cards[0].name,)), task, given, sample, origin
+        version,
+        replace(terms, held_out=(invited_cards[0].name,)),
+        task,
+        given,
+        sample,
+        origin,
+        on_too_large=on_too_large,
     )
     uses_sizes = terms.sizes is not None and first_proposal.genesis.params.weights.weight_by == "examples"
     approved_sizes = version.get_sizes(terms.dataset, first_proposal.sites) if uses_sizes else {}

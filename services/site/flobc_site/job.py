@@ -31,6 +31,7 @@ from flobc.learning.frameworks.pytorch.device import set_device
 from flobc.learning.privacy.dp_sgd import require_gradients
 from flobc.learning.task_api.calls import assign_node, closing_task, is_stateful
 from flobc.learning.task_api.capabilities import DataDependentTask, PartitionedTask, ProcessTask, has_capability
+from flobc.learning.task_api.computed_tensors import are_sketches_close, compute_sketch, pack_computed
 from flobc.learning.task_api.model_constants import list_doubts, list_model_constants
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.split_overlap import describe_overlap
@@ -40,7 +41,12 @@ from flobc.learning.task_api.validation_budget import choose_sample, describe_sa
 from flobc.learning.tasks.registry import get_agreed_task
 from flobc.learning.user_code.importing import list_unmet
 from flobc.preparation.data_shards import find_source
-from flobc.preparation.genesis_builder import compute_first_model, rehearse_export, validate_same_model
+from flobc.preparation.genesis_builder import (
+    compute_first_model,
+    is_same_first_model,
+    rehearse_export,
+    validate_same_model,
+)
 from flobc.protocol.encoding import decode
 from flobc.studies.results.figures import SiteFigures
 from flobc.studies.results.measuring import Alone, SiteData, describe_site, measure_script, measure_site, read_origin
@@ -229,12 +235,12 @@ class Job:
             self._rehearse(task)
         with self._examining("model"):
             first_model = self._first_model
-        chunk_size = self._genesis.model.chunk_size
-        if self.plan.trains and compute_model_digest(first_model, chunk_size) != self._genesis.initial_model:
-            self._warn(
-                "model",
-                "The task builds another first model here. If no site builds the proposer's, the study cannot begin.",
-            )
+            if self.plan.trains and not self._is_built_alike():
+                self._warn(
+                    "model",
+                    "The task builds another first model here than the proposer's. Chosen weights can ask about single "
+                    "patients, but another version of torch may also draw other ones; ask the proposer.",
+                )
 
         with self._examining("training"), closing_task(task):
             num_trained = self._try_training_step(first_model) if self.plan.trains and len(splits.train) else 0
@@ -352,19 +358,66 @@ class Job:
 
     @cached_property
     def _first_model(self) -> Vector:
-        """The study's first model: built by the task, or the earlier model that the proposal names."""
-        model = self._genesis.model
-        if self._proposal.start is None:
-            return compute_first_model(self.task, model, self._proposal.seed)
-
+        """The study's first model, or else the task's own, which stands in for one that has not arrived yet."""
         digest = self._genesis.initial_model
-        vector = FileModels(self._inputs / MODELS).get(digest)
-        if vector is None or len(vector) != model.size or compute_model_digest(vector, model.chunk_size) != digest:
+        vector = self._read_given(digest)
+        if vector is None and self._proposal.start is not None:
             raise DataError(
                 f"The site lacks the study's first model, {digest.hex()[:12]}; get its folder from the proposer, and "
                 "put it into the folder models of the site's directory."
             )
-        return vector
+        return self._built_model if vector is None else vector
+
+    @cached_property
+    def _built_model(self) -> Vector:
+        return compute_first_model(self.task, self._genesis.model, self._proposal.seed)
+
+    def _read_given(self, digest: bytes) -> Vector | None:
+        """Return a first vector that came with the proposal or from the site, if it has this digest."""
+        model = self._genesis.model
+        size = model.size if digest == self._genesis.initial_model else model.stored_size
+        vector = FileModels(self._inputs / MODELS).get(digest)
+        is_valid = (
+            vector is not None and len(vector) == size and compute_model_digest(vector, model.chunk_size) == digest
+        )
+        return vector if is_valid else None
+
+    def _is_built_alike(self) -> bool:
+        """Return whether the study starts from the task's own first model, as far as the proposal shows it."""
+        proposal = self._proposal
+        if proposal.start is not None:  # the steward's review names an earlier model
+            return True
+        if proposal.first_model:
+            given = self._read_given(self._genesis.initial_model)
+            return given is not None and is_same_first_model(given, self._built_model, self._genesis.model)
+
+        is_equal = (
+            compute_model_digest(self._built_model, self._genesis.model.chunk_size) == self._genesis.initial_model
+        )
+        return is_equal or are_sketches_close(proposal.first_model_sketch, compute_sketch(self._built_model))
+
+    def find_first_vector(self, digest: bytes) -> Vector | None:
+        """Return one of the study's first vectors, if the site has it or the task builds the very same bytes."""
+        vector = self._read_given(digest)
+        if vector is None:
+            is_model = digest == self._genesis.initial_model
+            vector = self._built_model if is_model else pack_computed(self.task.model_info())
+        is_valid = vector is not None and compute_model_digest(vector, self._genesis.model.chunk_size) == digest
+        return vector if is_valid else None
+
+    def require_announced(self, first_model: Vector) -> None:
+        """Check a first model of shape (D,) of which the check before the consent saw only a sketch (STUDY-34).
+
+        Raises:
+            DataError: If it is not the task's own, although its sketch was. No steward has been warned then.
+        """
+        if not self.plan.trains or self._proposal.start is not None or not self._is_built_alike():
+            return
+        if not is_same_first_model(first_model, self._built_model, self._genesis.model):
+            raise DataError(
+                "The study's first model is not the one that its task builds, although the proposal said so. Chosen "
+                "weights can ask about single patients, so this site does not take part; ask the proposer."
+            )
 
     def _plan_training_alone(self) -> Alone:
         """Return the start and the settings with which the site trains on its own data alone, for comparison."""

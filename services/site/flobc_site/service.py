@@ -299,6 +299,7 @@ class SiteService:
         if board is not None:
             with self._recording_problem("The site cannot check studies"):
                 self._jobs.step(site, self._state, board, now_s)
+                self._directory.drop_given_vectors(_list_first_vectors(board), now_s)
             site = self._add_checks(site, now_s)
 
             with self._recording_problem("The site cannot answer proposals"):
@@ -858,6 +859,13 @@ class SiteService:
         for message in levels_by_message.keys() - self._logged_messages:
             logger.log(levels_by_message[message], "%s", message)
         self._logged_messages = set(levels_by_message)
+
+
+def _list_first_vectors(board: Board) -> Iterator[bytes]:
+    """Yield the digests of the first vectors of all studies that may still need them."""
+    for study in board.studies.values():
+        if study.is_open or study.is_running:
+            yield from study.proposed.proposal.genesis.first_vectors
 
 
 def _list_misconduct(state: SiteState, board: Board) -> Iterator[str]:

@@ -22,9 +22,11 @@ import threading
 import time
 import zipfile
 from contextlib import closing, suppress
+from dataclasses import replace
 from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import replace_atomically, write_atomically
+from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.grpc import TlsSettings
 from flobc.analysis.absences import read_attendance
 from flobc.analysis.delivered_model import choose_height
@@ -36,6 +38,7 @@ from flobc.chain.readers.remote_ledgers import ASKING, watch_ledgers
 from flobc.chain.verification import verify_chain
 from flobc.errors import FlobcError, NotFoundError, TransientError, UsageError, VerificationError
 from flobc.extras import has_extra
+from flobc.host.process_pool import ProcessPool
 from flobc.learning.frameworks.thread_limits import THREADS_VARIABLE
 from flobc.learning.task_api import common_examples
 from flobc.learning.task_api.calls import closing_task
@@ -70,6 +73,7 @@ from flobc.studies.site.study_folder import (
 from flobc.study_proof.chain_study import build_annotations
 from flobc.study_proof.documents import decode_document
 from flobc.study_proof.proof import StudyProof, read_proof
+from flobc_site.first_vectors import Source, obtain_first_vectors
 from flobc_site.job import TRAIN, VALIDATION, Job, describe_failure
 from flobc_site.on_demand import OnDemandServer
 from flobc_site.study_reader import StudyReader
@@ -85,6 +89,7 @@ _LOG_TAIL_BYTES = 8192
 _MAX_PROBLEMS = 20
 _USED_DATA = "used-data"
 """The folder with an empty file for each digest of the data set with which the nodes have run."""
+_FIRST_VECTORS_CHECKED = "first-vectors-checked"
 
 logger = logging.getLogger("flobc.supervisor")
 
@@ -101,6 +106,7 @@ class Supervisor:
     def __init__(self, inputs: Path, work: Path, data: Path) -> None:
         self._inputs = inputs
         self._work = work
+        self._data = data
         self._job = Job(inputs, data)
         self._plan = NodePlan.model_validate_json((inputs / PLAN).read_bytes())
         files = inputs / "files"
@@ -142,6 +148,8 @@ class Supervisor:
 
         for name in NODES:
             (self._work / name).mkdir(exist_ok=True)
+        if not self._has_result and not self._has_all_first_vectors():
+            self._obtain_first_vectors()
         if "FLOBC_REDIS" not in os.environ:
             # Without a sandbox, other studies share the machine's network.
             password = secrets.token_hex()
@@ -202,7 +210,7 @@ class Supervisor:
         if role == "validator":
             settings["KEEP_PAYLOADS"] = self._recomputes
             settings["VALIDATOR_PARTITION"] = "shared"  # all of the site's data, which its check has counted
-        if self._study.proposed.proposal.start is not None:
+        if self._has_all_first_vectors():
             settings["INITIAL_MODEL"] = self._inputs / MODELS
 
         environment = {f"FLOBC_{name}": str(value) for name, value in settings.items()}
@@ -212,6 +220,25 @@ class Supervisor:
             granted_threads = "1" if environment["FLOBC_LAUNCHER"] else os.environ.get(TRAINER_THREADS, "1")
             environment[THREADS_VARIABLE] = self._plan.environment.get(THREADS_VARIABLE, granted_threads)
         return Launch(get_node(self._work, role), role, f"flobc_{role}", environment)
+
+    def _has_all_first_vectors(self) -> bool:
+        """Return whether the input has the study's first vectors, and the site's check has seen the whole model."""
+        proposal = self._study.proposed.proposal
+        is_checked = proposal.start is not None or bool(proposal.first_model)
+        return is_checked and all(map(FileModels(self._inputs / MODELS).has, self._study.genesis.first_vectors))
+
+    def _obtain_first_vectors(self) -> None:
+        """Fetch and check the first vectors once, in a process whose memory the nodes do not inherit."""
+        marker = self._work / _FIRST_VECTORS_CHECKED
+        if marker.exists() or not (self._job.plan.trains or self._plan.listen):
+            return
+
+        tls = replace(self._tls, proxy=read_settings(KafkaCommand).build_proxy())  # the only way out of a sandbox
+        source = Source(self._plan.validators, tls, self._study.genesis)
+        store = self._work / "validator" / "models" if self._plan.listen else None
+        with ProcessPool(1) as pool:
+            pool.call(obtain_first_vectors, self._inputs, self._data, source, store)
+        marker.touch()
 
     def _require_approved_data(self) -> None:
         """Raise FlobcError unless the data set is the one to which the site has consented (STUDY-18)."""

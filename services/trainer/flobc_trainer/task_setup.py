@@ -13,7 +13,7 @@ from flobc.chain.invitations import find_join
 from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import UsageError
 from flobc.host.process_memory import collecting_rarely
-from flobc.learning.frameworks.pytorch.device import set_device
+from flobc.learning.frameworks.pytorch.device import set_device, uses_gpu
 from flobc.learning.frameworks.thread_limits import count_training_threads, limit_threads, prepare_training_thread
 from flobc.learning.privacy.accountant import count_affordable
 from flobc.learning.privacy.dp_sgd import require_gradients
@@ -192,7 +192,9 @@ def add_training_threads(loop: EventLoop, num_trainers: int) -> None:
     Each such thread builds its own module, so a process with one trainer holds one.
     """
     threads = count_training_threads(num_trainers)
-    loop.add_workers("train", min(num_trainers, available_cores()), partial(prepare_training_thread, threads))
+    # Each worker has its own model and optimizer, for which a GPU may have no room.
+    num_workers = 1 if uses_gpu() else min(num_trainers, available_cores())
+    loop.add_workers("train", num_workers, partial(prepare_training_thread, threads))
     logger.info("a training uses %s", show_count(threads, "thread"))
 
 

@@ -33,7 +33,7 @@ from flobc.chain.validator_journal import (
     Journal,
     ValidatorModels,
 )
-from flobc.errors import DataError, FlobcError, TransientError
+from flobc.errors import DataError, FlobcError, MachineError, TransientError
 from flobc.host.process_memory import FLOAT32_BYTES, collecting_rarely
 from flobc.host.process_pool import PoolFactory, ProcessPool, WorkerDied
 from flobc.learning.task_api.trigger_results import TriggerResult
@@ -584,9 +584,10 @@ def _save(digests: frozenset[bytes]) -> None:
 
 def _evaluate(duty: EvaluateBase) -> BaseEvaluation:
     """Evaluate a certified model, or raise _NoLoss if that is impossible on this shard."""
+    _worker.fetch_computed_tensors()
     try:
         return _worker.scorer.evaluate(duty)
-    except DataError as error:
+    except (DataError, MachineError) as error:
         _worker.engine.get_model(duty.model)  # raises DataError again if another validator's answer was the cause
         raise _NoLoss(str(error)) from error
 

@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,7 +20,7 @@ from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSteps
 from flobc.adapters.grpc import BlobClient
 from flobc.chain.validator_journal import ValidatorModels
-from flobc.errors import DataError, FlobcError, UsageError, describe_origin
+from flobc.errors import DataError, FlobcError, TransientError, UsageError, describe_origin
 from flobc.host.process_memory import (
     FLOAT32_BYTES,
     RELEASE_S,
@@ -31,7 +32,6 @@ from flobc.learning.frameworks.pytorch.device import set_device
 from flobc.learning.frameworks.thread_limits import prepare_worker, renew_default_generators
 from flobc.learning.task_api.calls import assign_node
 from flobc.learning.task_api.common_examples import FILE_NAME, CommonExamples, decode_common_examples
-from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_spec import build_step_coding
 from flobc.learning.task_api.task import Task
 from flobc.learning.task_api.trigger_results import TriggerResult
@@ -47,7 +47,7 @@ from flobc.node.validator_jobs import LocalScorer
 from flobc.node.warm_up import warm_up_validator
 from flobc.numerics.spare_arrays import keep_spare_arrays
 from flobc.preparation.data_shards import find_nonfinite_validation_value, find_source, load_validation_shard
-from flobc.preparation.genesis_builder import compute_first_model, validate_same_model
+from flobc.preparation.genesis_builder import validate_same_model
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.roles.optimizer_access import build_credential
 from flobc.runtime.service_logs import LoggedOutput, set_up_logging
@@ -85,6 +85,13 @@ class ScoringWorker:
     find_nonfinite_value: Callable[[], str | None]
     steps_per_model: int
     why_unused: str | None
+
+    def fetch_computed_tensors(self) -> None:
+        """Fetch the model's computed tensors if the validator lacks them, so that every validator can serve them."""
+        digest = self.engine.genesis.computed_tensors
+        if digest and not self.vectors.has(digest):
+            with suppress(TransientError, DataError):  # the validator does not need them, and tries again next round
+                self.vectors.get(digest)
 
     def measure_triggers(self, model: bytes) -> list[TriggerResult]:
         """Return what the validator's triggers do to the model with this digest."""
@@ -142,7 +149,6 @@ def _load_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker
     assign_node(task, "validator", assignment.index, settings.launcher)
 
     validate_same_model(task, genesis)
-    _ensure_first_model(task, genesis, settings)
     warm_up_validator(genesis)
 
     common_examples, problem = load_common_examples(genesis, settings.genesis.with_name(FILE_NAME))
@@ -203,22 +209,6 @@ def _build_engine(task: Task, genesis: Genesis, settings: ValidatorSettings) -> 
         overwrites_state=FLOAT32_BYTES * genesis.model.size > OVERWRITTEN_BYTES,
     )
     return engine, vectors
-
-
-def _ensure_first_model(task: Task, genesis: Genesis, settings: ValidatorSettings) -> None:
-    """Compute the chain's first model if this validator lacks it, because in a study no validator is given one."""
-    models = FileModels(settings.data / "models")
-    if models.has(genesis.initial_model):
-        return
-
-    first_model = compute_first_model(task, genesis.model, settings.seed)
-    if compute_model_digest(first_model, genesis.model.chunk_size) == genesis.initial_model:
-        models.put(genesis.initial_model, first_model)
-    else:
-        logger.warning(
-            "The task computes another first model here than the chain has, so this validator fetches it from the "
-            "others. If none has it, the chain cannot start; use the seed and the libraries of the chain's author."
-        )
 
 
 def _release_memory_regularly() -> None:

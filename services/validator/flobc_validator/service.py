@@ -368,13 +368,14 @@ def open_stores(settings: ValidatorSettings, genesis: Genesis) -> ValidatorStore
         remove_unfinished(settings.data / name)
 
     models = FileModels(settings.data / "models")
-    if settings.initial_model is not None and models.open(genesis.initial_model) is None:
-        first_model = FileModels(settings.initial_model).open(genesis.initial_model)
-        if first_model is None:
-            raise UsageError(
-                f"The chain's first model is not in {settings.initial_model}; correct FLOBC_INITIAL_MODEL."
-            )
-        models.put_pieces(genesis.initial_model, first_model)
+    for digest in genesis.first_vectors:
+        if settings.initial_model is not None and models.open(digest) is None:
+            vector = FileModels(settings.initial_model).open(digest)
+            if vector is None:
+                raise UsageError(
+                    f"The chain's first model is not in {settings.initial_model}; correct FLOBC_INITIAL_MODEL."
+                )
+            models.put_pieces(digest, vector)
 
     # Kafka has stored the payloads already, so only those that a restart would replay are flushed to disk, later.
     payloads = FilePayloads(settings.data / "payloads", fsync=False)
@@ -436,7 +437,7 @@ class VectorAccess:
 
     def may_read(self, digest: bytes, credential: bytes) -> bool:
         """Return whether the vector is public, or ``credential`` is a validator's. Any thread may call this."""
-        if not self._has_secrets or digest == self._genesis.initial_model:
+        if not self._has_secrets or digest in self._genesis.first_vectors:
             return True
 
         service = self._service
@@ -535,7 +536,7 @@ class ValidatorService:
         self._checkpoints = CheckpointKeeper(parts.topics.log.topic_id)
         self._updates_topic_id = parts.topics.updates.topic_id
         pruned_payloads = None if parts.keep_payloads else parts.payloads
-        self._retention = Retention(parts.caches, pruned_payloads, parts.chain.genesis.initial_model, kept_steps=None)
+        self._retention = Retention(parts.caches, pruned_payloads, parts.chain.genesis.first_vectors, kept_steps=None)
         self._best = None if parts.best_path is None else BestModelKeeper(parts.best_path, self._retention)
 
         self._build_node()

@@ -168,7 +168,7 @@ def test_a_studys_validator_keeps_the_best_model_through_a_restart(tmp_path):
         if step.committed is None:
             continue
         if step.committed.height in (1, 7):
-            retention = Retention(Mock(), None, stepped.genesis.initial_model)
+            retention = Retention(Mock(), None, stepped.genesis.first_vectors)
             keeper = BestModelKeeper(tmp_path / "best", retention)
         retention.on_block(step.committed.header)
         retention.on_commit(step.after)

@@ -348,7 +348,9 @@ def test_in_argo_cd_s_first_sync_every_job_finds_what_it_needs(example: str) -> 
             assert list_needs(job) <= there, job["metadata"]["name"]
         there |= {(item["kind"], item["metadata"]["name"]) for item in wave.items}
         there |= {
-            ("ConfigMap", f"{name[:-8]}-chain") for kind, name in there if kind == "Job" and name.endswith("-genesis")
+            ("ConfigMap", name.replace("-first-model", "-chain"))
+            for kind, name in there
+            if kind == "Job" and name.endswith("-first-model")
         }
 
 
@@ -396,3 +398,12 @@ def test_the_version_that_flux_gives_a_chart_makes_a_valid_label(tmp_path: Path)
     with helm.Chart.load(str(file.parent)) as chart:
         text = chart.render({}, name="r1", namespace="prod")["flobc/templates/addresses.yaml"]
     assert yaml.safe_load(text)["metadata"]["labels"]["helm.sh/chart"] == ("flobc-1.2.3_" + "abcdef0123" * 6)[:63]
+
+
+def test_the_job_with_the_first_validator_s_volume_goes_to_that_pod_s_machine() -> None:
+    """Its own label matches too, or Kubernetes would not place it before the validator exists."""
+    template = find(render({}), "Job", "r1-flobc-first-model")["spec"]["template"]
+    (term,) = template["spec"]["affinity"]["podAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+    labels = {"statefulset.kubernetes.io/pod-name": "r1-flobc-validator-0"}
+    assert term == {"labelSelector": {"matchLabels": labels}, "topologyKey": "kubernetes.io/hostname"}
+    assert labels.items() <= template["metadata"]["labels"].items()

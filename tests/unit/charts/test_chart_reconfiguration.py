@@ -116,7 +116,7 @@ def test_an_upgrade_also_checks_the_images_beside_that_of_a_task() -> None:
 def test_a_job_that_refuses_is_not_tried_again() -> None:
     """It ends with 2, and says what has to change."""
     jobs = [item for item in render({}) if item["kind"] == "Job"]
-    assert len(jobs) == 3
+    assert len(jobs) == 4
     for job in jobs:
         (rule,) = job["spec"]["podFailurePolicy"]["rules"]
         pod = job["spec"]["template"]["spec"]
@@ -167,7 +167,7 @@ def test_without_helm_only_the_job_removes_validators_and_jobs_can_run_again() -
     labels = find(items, "StatefulSet", "r1-flobc-validator")["metadata"]["labels"]
     assert policy["matchConstraints"]["objectSelector"]["matchLabels"].items() <= labels.items()
     assert get_environment(get_pod(items, "r1-flobc-approve"))["SCALE_DOWN"] == '{"r1-flobc-validator":2}'
-    assert [item["spec"]["ttlSecondsAfterFinished"] for item in items if item["kind"] == "Job"] == [60] * 4
+    assert [item["spec"]["ttlSecondsAfterFinished"] for item in items if item["kind"] == "Job"] == [60] * 5
 
 
 def test_kustomize_needs_no_file_outside_its_folder() -> None:

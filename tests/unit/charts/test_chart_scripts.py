@@ -28,7 +28,7 @@ from flobc.preparation.data_shards import build_shards
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import get_sizes
-from tests.support.chart import get_pod, render
+from tests.support.chart import find, get_pod, render
 from tests.support.chart_scripts import (
     Api,
     build_capacity,
@@ -83,7 +83,8 @@ def published() -> Iterator[Api]:
 
 def publish(api: Api, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
     variables = NAMES | LIMITS | {"VALUES": build_job_values(VALUES), "CAPACITY": build_capacity(VALUES)} | variables
-    return run_job(api, "publish-genesis", *(arguments or ARGUMENTS), **variables)
+    is_new = f"/api/v1/namespaces/prod/configmaps/{variables['CHAIN']}" not in api.objects
+    return run_job(api, "publish-genesis" if is_new else "prepare-genesis", *(arguments or ARGUMENTS), **variables)
 
 
 def test_an_interrupted_job_continues_with_the_same_keys(published: Api) -> None:
@@ -106,7 +107,7 @@ def test_stored_keys_outlive_the_release_and_are_never_printed(published: Api) -
 
 
 def test_invalid_a_model_that_the_release_cannot_hold_leaves_nothing_behind(api: Api) -> None:
-    refused = run_genesis_job(api, {"chain": {"task": "synthetic:parameters=124000000"}})
+    refused = run_genesis_job(api, {"chain": {"task": "synthetic:parameters=124000000"}}, "genesis")
     assert refused.returncode == 2
     (message,) = refused.stderr.splitlines()
     assert "cannot hold a model of 124,000,000 weights" in message
@@ -168,7 +169,6 @@ def test_every_node_can_enrol(published: Api, tmp_path: Path) -> None:
         assert (data / "keys" / f"{role}-{index}").stat().st_mode & 0o077 == 0
         if role == "validator":
             assert identity.public_key in genesis.validators
-            assert FileModels(data / "models").get(genesis.initial_model) is not None
         else:
             assert (find_join(genesis, identity, "joiner", data / "invitation") is None) is (index == 0)
 
@@ -231,23 +231,23 @@ def test_a_validator_gets_the_common_examples_beside_its_genesis(api: Api, tmp_p
     assert common.digest == load_genesis_file(tmp_path / "data" / "genesis").common_examples
 
 
-def test_the_first_model_is_computed_by_each_validator(api: Api, tmp_path: Path) -> None:
-    images = {"references": {"trainer": "with-data:1", "validator": "with-data:1"}}
-    done = run_genesis_job(api, {"chain": {"task": "mnist", "seed": 7}, "image": images})
-    assert done.returncode == 0, done.stderr
+def test_the_first_model_waits_on_the_claim_that_the_first_validator_will_mount(api: Api, tmp_path: Path) -> None:
+    values = {"chain": {"task": "synthetic:parameters=600000"}, "validators": {"storage": "7Gi"}}
+    for job in ("genesis", "first-model"):
+        assert not any("/configmaps/" in path for path in api.objects), "no pod may start before the model is there"
+        done = run_genesis_job(api, values, job)
+        assert done.returncode == 0, done.stderr
     assert api.get_entries("configmaps", NAMES["CHAIN"]).keys() == {"genesis"}
-    mount(tmp_path / "chain", api.get_entries("configmaps", NAMES["CHAIN"]))
-    mount(tmp_path / "keys", api.get_entries("secrets", NAMES["VALIDATOR_KEYS"]))
-    (tmp_path / "data").mkdir()
-    wrong = enrol(tmp_path, "validator", 0, seed=8)
-    assert wrong.returncode == 2
-    assert "correct chain.seed" in wrong.stderr
-    assert not list((tmp_path / "data" / "models").iterdir())
-    assert enrol(tmp_path, "validator", 0, seed=7).returncode == 0
-    genesis = load_genesis_file(tmp_path / "data" / "genesis")
-    first = FileModels(tmp_path / "data" / "models").get(genesis.initial_model)
+
+    first = FileModels(Path(api.volume.name, "models")).get(load_chain(api, tmp_path).initial_model)
     assert first is not None
-    assert len(first) == 608_338
+    assert len(first) == 600_000
+
+    (template,) = find(render(values), "StatefulSet", "r1-flobc-validator")["spec"]["volumeClaimTemplates"]
+    claim = api.objects["/api/v1/namespaces/prod/persistentvolumeclaims/data-r1-flobc-validator-0"]
+    assert (claim["spec"], claim["metadata"]["labels"]) == (template["spec"], template["metadata"]["labels"])
+    volumes = get_pod(render(values), "r1-flobc-first-model")["volumes"]
+    assert {"name": "validator", "persistentVolumeClaim": {"claimName": claim["metadata"]["name"]}} in volumes
 
 
 def test_a_pod_of_several_trainers_has_a_key_for_each(tmp_path: Path) -> None:

@@ -45,8 +45,8 @@ def test_the_job_creates_none_of_them() -> None:
     assert set(environment["PROVIDED"].split()) == {"flobc-trainers", "flobc-validators", "flobc-operator"}
     keys = {"trainers": {"existingKeysSecret": "a"}, "validators": {"existingKeysSecret": "b"}}
     for values, kinds in (
-        (keys | {"genesis": {"admission": "open"}}, ["configmaps"]),
-        (keys, ["configmaps", "secrets"]),  # an invitation to a new chain has to be signed
+        (keys | {"genesis": {"admission": "open"}}, ["configmaps", "persistentvolumeclaims"]),
+        (keys, ["configmaps", "persistentvolumeclaims", "secrets"]),  # an invitation to a new chain has to be signed
     ):
         rules = find(render(values), "Role", "r1-flobc-genesis")["rules"]
         assert [rule["resources"] for rule in rules if rule["verbs"] == ["create"]] == [kinds]

@@ -41,7 +41,8 @@ def list_claims(pod: Item) -> list[Item]:
 def test_a_party_s_volume_reaches_only_its_own_pods() -> None:
     mounted = {name: list_claims(pod) for name, _, pod in list_pods(render_example("parties")) if "volumes" in pod}
     expected = {f"r1-flobc-{role}-{party}": party for role in ("trainer", "validator") for party in PARTIES}
-    expected["r1-flobc-genesis"] = "north"
+    expected |= {"r1-flobc-genesis": "north", "r1-flobc-first-model": "north"}
+    assert mounted["r1-flobc-first-model"].pop(0) == {"claimName": "data-r1-flobc-validator-north-0"}
     assert {name: claims for name, claims in mounted.items() if claims} == {
         name: [{"claimName": f"{party}-data", "readOnly": True}] for name, party in expected.items()
     }

@@ -12,7 +12,7 @@ def test_no_step_is_deleted_before_the_limit_is_known() -> None:
     state = build_initial_state(Chain().genesis)
     steps = [bytes([number]) * 32 for number in range(6)]
     kept: list[frozenset[bytes]] = []
-    retention = Retention(Mock(keep_models=kept.append), None, state.genesis.initial_model, kept_steps=None)
+    retention = Retention(Mock(keep_models=kept.append), None, state.genesis.first_vectors, kept_steps=None)
     for step in steps:
         retention.on_block(replace(state.head.header, model_step=step))
     retention.on_commit(state)

@@ -70,14 +70,6 @@ def test_invalid_code_of_a_command(folder: Path, line: str) -> None:
     assert not (folder / MARKER).exists()
 
 
-def test_invalid_code_for_the_first_model(folder: Path, tmp_path: Path) -> None:
-    done = run(folder, "flobc.ops.k8s_jobs", "build-first-model", "chain/genesis", str(tmp_path), "0")
-    assert done.returncode == 2
-    assert SENTENCE in done.stderr
-    assert not list(tmp_path.iterdir())
-    assert not (folder / MARKER).exists()
-
-
 def test_full_verification_needs_no_code(folder: Path, tmp_path: Path) -> None:
     done = run(tmp_path, "flobc.cli.main", "verify", str(folder / "run"), "--full")
     assert done.returncode == 0, done.stderr

@@ -28,6 +28,7 @@ from flobc.learning.frameworks.pytorch.nested_labels import (
     NestedLabels,
     list_tensors,
     map_tensors,
+    move_tensors,
     unwrap_labels,
 )
 from flobc.learning.privacy.default_generators import (
@@ -199,7 +200,7 @@ class DatasetBatches:
             inputs = inputs.reshape(len(inputs), *self.shape)
 
         node_mask = find_mask(inputs, labels, self.examples.part)
-        device_inputs = map_tensors(inputs, self._move)
+        device_inputs = move_tensors(map_tensors(inputs, self._round), self.device)
         if node_mask is None:
             return Batch(device_inputs, self._convert_labels(labels, indices))
         mask = torch.from_numpy(node_mask)
@@ -223,13 +224,11 @@ class DatasetBatches:
         has_entry_per_example = (
             isinstance(labels, list | tuple) and len(labels) == len(indices) and not _only_stacks(self.examples)
         )
-        device_labels = map_tensors(
-            labels, lambda tensor: (tensor.float() if tensor.is_floating_point() else tensor).to(self.device)
-        )
-        return NestedLabels(device_labels, len(indices), has_entry_per_example)
+        float_labels = map_tensors(labels, lambda tensor: tensor.float() if tensor.is_floating_point() else tensor)
+        return NestedLabels(move_tensors(float_labels, self.device), len(indices), has_entry_per_example)
 
-    def _move(self, tensor: Tensor) -> Tensor:
-        return tensor.to(self.device, self.dtype if tensor.is_floating_point() else None)
+    def _round(self, tensor: Tensor) -> Tensor:
+        return tensor.to(self.dtype) if tensor.is_floating_point() else tensor
 
 
 def _only_stacks(examples: DatasetExamples) -> bool:

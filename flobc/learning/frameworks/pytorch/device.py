@@ -8,14 +8,18 @@ from __future__ import annotations
 
 import functools
 import os
+import re
+import sys
 from typing import TYPE_CHECKING
 
 from flobc.errors import UsageError
+from flobc.learning.frameworks.hub_kernels import disable_hub_kernels
 
 if TYPE_CHECKING:
     import torch
 
 DEVICE_PATTERN = r"^(auto|cpu|cuda(:(0|[1-9][0-9]?))?)$"
+_ADVICE = "use cpu or auto, or see which GPUs and drivers work (`flobc docs install`)"
 _chosen = "cpu"
 
 
@@ -29,9 +33,17 @@ def set_device(name: str) -> None:
         UsageError: The GPU does not exist.
     """
     global _chosen  # noqa: PLW0603 - a setting of the process, like torch's own
+    disable_hub_kernels()  # before a task imports its libraries
     if name.startswith("cuda"):
         _find_device(name)
     _chosen = name
+
+
+def uses_gpu() -> bool:
+    """Return whether the tasks of this process compute on a GPU. Call this after the task has loaded its library."""
+    if _chosen == "auto":
+        return "torch" in sys.modules and _find_device(_chosen).type == "cuda"
+    return _chosen.startswith("cuda")
 
 
 def list_device_variables() -> dict[str, str]:
@@ -64,10 +76,24 @@ def _find_device(name: str) -> torch.device:
 
     index = int(name.partition(":")[2] or 0)
     if index >= num_gpus:
-        problem = f"no GPU after cuda:{num_gpus - 1}; name another" if num_gpus else "no GPU here; use cpu or auto"
+        problem = f"no GPU after cuda:{num_gpus - 1}; name another" if num_gpus else f"no GPU here; {_ADVICE}"
         raise UsageError(f"The device {name} was requested, but torch finds {problem}.")
 
+    _require_kernels(index)
     torch.backends.cudnn.deterministic = True
     torch.backends.cudnn.benchmark = False
     torch.cuda.init()  # type: ignore[no-untyped-call]  # only then do its generators exist, and get seeds
     return torch.device("cuda", index)
+
+
+def _require_kernels(index: int) -> None:
+    """Raise UsageError if a GPU is older than all for which this torch was compiled. Its first kernel would fail."""
+    import torch  # noqa: PLC0415 - as above
+
+    compiled = [int(match[1]) for name in torch.cuda.get_arch_list() if (match := re.match(r"sm_(\d+)", name))]
+    major, minor = torch.cuda.get_device_capability(index)
+    if compiled and 10 * major + minor < min(compiled):
+        raise UsageError(
+            f"The GPU {torch.cuda.get_device_name(index)} has the compute capability {major}.{minor}, but this torch "
+            f"needs {min(compiled) / 10} or more; use cpu, or an older torch (`flobc docs install`)."
+        )

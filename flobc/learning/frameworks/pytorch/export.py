@@ -25,6 +25,7 @@ from torch import Tensor, nn
 from flobc.errors import DataError, FlobcError, UsageError, describe_origin
 from flobc.host.process_pool import ProcessPool
 from flobc.learning.frameworks.pytorch.batches import Batch
+from flobc.learning.frameworks.pytorch.computed_tensors import find_other_tensor
 from flobc.learning.frameworks.pytorch.device import get_device, set_device
 from flobc.learning.frameworks.pytorch.huggingface_export import SavedModel, check_folder, digest_files, save_model
 from flobc.learning.frameworks.pytorch.huggingface_files import (
@@ -35,7 +36,6 @@ from flobc.learning.frameworks.pytorch.huggingface_files import (
 )
 from flobc.learning.frameworks.pytorch.model_factory import (
     ModelFactory,
-    compute_digest,
     read_vector,
     view_as_floats,
 )
@@ -69,7 +69,7 @@ def restore_module(module: nn.Module, spec: ModelSpec, vector: Vector) -> nn.Mod
     """Give a newly built module the values of the chain's model, ``vector``, and return it in evaluation mode.
 
     Raises:
-        UsageError: A tensor does not match ``spec``. Frozen tensors are compared by their digests (CHAIN-19).
+        UsageError: A tensor does not match ``spec``. Frozen tensors are compared as CHAIN-19 says.
     """
     module_tensors = {
         name: value for name, value in module.state_dict(keep_vars=True).items() if isinstance(value, Tensor)
@@ -81,11 +81,13 @@ def restore_module(module: nn.Module, spec: ModelSpec, vector: Vector) -> nn.Mod
             raise UsageError(
                 f"This model lacks the tensor {tensor_spec.name} of the chain's model; use the chain's model."
             )
-        if tensor_spec.kind == "frozen" and compute_digest(module_tensors[tensor_spec.name]) != tensor_spec.digest:
-            raise UsageError(
-                f"The frozen tensor {tensor_spec.name} has other values here than on the chain; use the weights with "
-                "which the chain was created."
-            )
+
+    frozen = [tensor for tensor in spec.tensors if tensor.kind == "frozen" and tensor.name in module_tensors]
+    if name := find_other_tensor(module, frozen, spec.computed):
+        raise UsageError(
+            f"The frozen tensor {name} has other values here than on the chain; use the weights with which the chain "
+            "was created."
+        )
 
     with torch.no_grad():
         for tensor_spec, start, stop in place_tensors(spec.tensors):

@@ -164,7 +164,7 @@ class FlatModule:
             release_freed_memory()  # the gaps that earlier calls left add up to several copies of the model
         self.restore(vector, seed)
 
-    def restore(self, vector: Vector, seed: int) -> None:
+    def restore(self, vector: Vector | Tensor, seed: int) -> None:
         """Load ``vector``, undo all changes of earlier calls, and seed the module's own generators with ``seed``.
 
         Unlike :meth:`load`, this returns no freed memory to the system, so it suits calls in quick succession.
@@ -174,7 +174,9 @@ class FlatModule:
         self._state.restore(seed)
         self._repair_views()
 
-        if self._flat_array is not None:
+        if isinstance(vector, Tensor):
+            self.flat.copy_(vector)
+        elif self._flat_array is not None:
             np.copyto(self._flat_array, vector)
         else:
             self.flat.copy_(torch.from_numpy(np.array(vector)))

@@ -11,6 +11,7 @@ None of these functions needs a task, and none changes the module that it gets.
 from __future__ import annotations
 
 import copy
+import dataclasses
 import json
 import tempfile
 from collections.abc import Callable
@@ -25,6 +26,7 @@ from flobc.learning.data.task_uri import ENCODING
 from flobc.learning.frameworks.pytorch.determinism import own_randomness
 from flobc.learning.frameworks.pytorch.huggingface_files import (
     REVISION,
+    changes_base,
     has_adapter,
     import_library,
     load_checkpoint,
@@ -37,9 +39,19 @@ from flobc.learning.frameworks.pytorch.model_factory import copy_sharing_frozen,
 from flobc.learning.frameworks.pytorch.output_comparison import CHECK_SEED, Behaviour, Run, observe
 from flobc.learning.task_api.model_files import ADAPTER_CONFIG, compute_file_digest
 
-_CHANGING_BASE = ("pissa", "olora", "corda", "lora_ga")
-"""LoRA initialisations that subtract the first adapter from the base model."""
 _BASE_FOLDER = "base"
+_STATED_OPTIONS = (
+    "peft_type",
+    "task_type",
+    "r",
+    "lora_alpha",
+    "lora_dropout",
+    "bias",
+    "modules_to_save",
+    "base_model_name_or_path",
+    "revision",
+)
+"""Servers such as vLLM read an adapter's file without peft, and so do not know the defaults of these options."""
 
 
 @dataclass(frozen=True)
@@ -125,10 +137,6 @@ def _name_base(base: Any) -> str:
     return str(Path(name).absolute()) if name and Path(name).is_dir() else name
 
 
-def _changes_base(module: Any) -> bool:
-    return str(getattr(module.active_peft_config, "init_lora_weights", "")).lower().startswith(_CHANGING_BASE)
-
-
 def _save_adapter(module: Any, build_first: Callable[[], Any] | None, directory: Path) -> None:
     """Write a peft model's adapter.
 
@@ -145,7 +153,7 @@ def _save_adapter(module: Any, build_first: Callable[[], Any] | None, directory:
     """
     if list(module.peft_config) != ["default"]:
         raise UsageError(f"it has the adapters {', '.join(module.peft_config)} instead of a single one named default")
-    if not _changes_base(module):
+    if not changes_base(module):
         module.save_pretrained(directory)
         return
     if build_first is None:
@@ -165,7 +173,7 @@ def _save_adapter(module: Any, build_first: Callable[[], Any] | None, directory:
 def _remove_adapter(module: Any, build_first: Callable[[], Any] | None) -> Any:
     if not has_adapter(module) or module.active_peft_config.is_prompt_learning:
         return _get_base(module)
-    if build_first is not None and _changes_base(module):
+    if build_first is not None and changes_base(module):
         return build_first().merge_and_unload(safe_merge=True)  # only this way leaves shared weights as they are
     return copy_sharing_frozen(module).unload()
 
@@ -175,7 +183,7 @@ def save_files(module: Any, tokenizer: Any, directory: Path) -> None:
     preprocessor = _load_preprocessor(_get_base(module)) if tokenizer is None else copy.deepcopy(tokenizer)
     if preprocessor is not None:
         _save_preprocessor(preprocessor, directory)
-    if has_adapter(module) and not _changes_base(module):
+    if has_adapter(module) and not changes_base(module):
         _save_adapter_config(module, directory)
 
 
@@ -196,11 +204,34 @@ def _save_adapter_config(module: Any, directory: Path) -> None:
         if isinstance(value, set) or (key in ("target_modules", "modules_to_save") and isinstance(value, list)):
             setattr(config, key, sorted(set(value)))
 
+    if getattr(config, "modules_to_save", None):  # each version of peft adds its own guesses at a classifier's name
+        layer_names = [name for name, _ in module.named_modules()]
+        config.modules_to_save = [
+            each for each in config.modules_to_save if any(name.endswith(each) for name in layer_names)
+        ]
+
     base = _get_base(module)
     config.inference_mode = True
     config.base_model_name_or_path = _name_base(base) or None
     mapping = {"base_model_class": type(base).__name__, "parent_library": type(base).__module__}
     config.save_pretrained(directory, auto_mapping_dict=None if config.task_type else mapping)
+    _drop_default_options(directory / ADAPTER_CONFIG, type(config))
+
+
+def _drop_default_options(path: Path, config_class: Any) -> None:
+    """Remove the options that have their default from an adapter's file, because each version of peft adds some."""
+    defaults = {}
+    for option in dataclasses.fields(config_class):
+        factory = option.default_factory
+        defaults[option.name] = option.default if factory is dataclasses.MISSING else factory()
+
+    options = json.loads(path.read_bytes())
+    stated = {
+        name: value
+        for name, value in options.items()
+        if name in _STATED_OPTIONS or value != defaults.get(name, dataclasses.MISSING)
+    }
+    path.write_text(json.dumps(stated, indent=2, sort_keys=True), encoding="utf-8")
 
 
 def _load_preprocessor(base: Any) -> Any:

@@ -20,6 +20,8 @@ from flobc.learning.user_code.references import find_references
 
 REVISION = "base_model_revision"
 """The field of a model's configuration in which FLoBC records the commit of the pretrained model."""
+_CHANGING_BASE = ("pissa", "olora", "corda", "lora_ga")
+"""LoRA initialisations that subtract the first adapter from the base model."""
 _used_tokenizers: ContextVar[list[Any]] = ContextVar("tokenizers")
 
 
@@ -132,6 +134,11 @@ def load_image_processor(name: str, **options: Any) -> Any:
 def has_adapter(module: nn.Module) -> bool:
     """Return whether a module is a peft model."""
     return "peft" in sys.modules and isinstance(module, sys.modules["peft"].PeftModel)
+
+
+def changes_base(module: Any) -> bool:
+    """Return whether the initialisation of a peft model's adapter has changed its base."""
+    return str(getattr(module.active_peft_config, "init_lora_weights", "")).lower().startswith(_CHANGING_BASE)
 
 
 def is_of_transformers(module: Any) -> bool:

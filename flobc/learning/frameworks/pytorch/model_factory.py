@@ -30,6 +30,7 @@ from torch.nn.parameter import is_lazy
 
 from flobc.errors import FlobcError, UsageError, describe_origin
 from flobc.host.process_memory import release_freed_memory
+from flobc.learning.frameworks.hub_kernels import disable_hub_kernels
 from flobc.learning.frameworks.pytorch.determinism import AnyGenerator, own_randomness
 from flobc.learning.frameworks.pytorch.placement import get_local, list_sharded, place_module, validate_single_rank
 from flobc.learning.frameworks.pytorch.running_statistics import list_statistics
@@ -63,6 +64,7 @@ class ModelFactory:
     """
 
     def __init__(self, name: str, builder: ModelBuilder, dry_run: DryRun) -> None:
+        disable_hub_kernels()
         self._name = name
         self._builder = builder
         self._dry_run = dry_run

@@ -5,6 +5,8 @@ FLoBC does not know what they mean. It only passes them to the user's loss, mode
 
 from __future__ import annotations
 
+import copy
+import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -93,6 +95,25 @@ def map_tensors(value: Any, change: Callable[[Tensor], Tensor]) -> Any:
         changed = [map_tensors(each, change) for each in value]
         return type(value)(*changed) if hasattr(value, "_fields") else type(value)(changed)
     return value.apply(change) if hasattr(value, "apply") else value  # the graphs of PyTorch Geometric
+
+
+def move_tensors(value: Any, device: torch.device) -> Any:
+    """Return the same structure on ``device``. An object with its own ``to`` decides which of its parts move."""
+    if callable(getattr(value, "to", None)):  # such as a ``PackedSequence``, whose batch sizes must stay on the CPU
+        moved = value.to(device)
+        return value if moved is None else moved
+    if isinstance(value, Mapping):
+        return {name: move_tensors(each, device) for name, each in value.items()}
+    if isinstance(value, list | tuple):
+        parts = [move_tensors(each, device) for each in value]
+        return type(value)(*parts) if hasattr(value, "_fields") else type(value)(parts)
+
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        moved = copy.copy(value)
+        for field in dataclasses.fields(value):
+            object.__setattr__(moved, field.name, move_tensors(getattr(value, field.name), device))  # it may be frozen
+        return moved
+    return value.apply(lambda tensor: tensor.to(device)) if hasattr(value, "apply") else value
 
 
 def list_tensors(value: Any) -> list[Tensor]:

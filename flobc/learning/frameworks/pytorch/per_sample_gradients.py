@@ -26,10 +26,13 @@ from flobc.errors import DataError, UsageError, describe_origin
 from flobc.learning.frameworks.pytorch.batches import Batch, BatchSource, Inputs
 from flobc.learning.frameworks.pytorch.dataset_batches import DatasetBatches, is_repeatable
 from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule
+from flobc.learning.frameworks.pytorch.machine_errors import raise_if_of_machine
 from flobc.learning.frameworks.pytorch.model_factory import view_as_floats
 from flobc.learning.frameworks.pytorch.model_probe import ModelTraits
 from flobc.learning.frameworks.pytorch.nested_labels import require_tensor
 from flobc.learning.frameworks.pytorch.objectives import Objective
+from flobc.learning.privacy.dp_sgd import STEPS
+from flobc.learning.task_api.stopping import should_stop
 from flobc.learning.task_api.task import DatasetExamples, Examples, ModelInfo, Vector, describe_features
 
 _NUMBERS_PER_PART = 1 << 24
@@ -86,13 +89,18 @@ class PerSampleGradients:
             source = self.open_batches(few, replica.flat.device, replica.dtype)
             gradients = iterate(vector, few)
             if isinstance(source, DatasetBatches):  # with the same fixed transforms as the batch
-                gradients = (self._differentiate(replica, vector, example, draws=True) for example in source.split(1))
+                gradients = (
+                    _to_array(self._differentiate(replica, vector, example, draws=True)) for example in source.split(1)
+                )
             example_gradients = np.concatenate(list(gradients))
 
             batch = next(source.split(len(few)))
             # A batch gets other random numbers than its single examples, so their gradients cannot be compared.
-            batch_gradient = None if self.traits.draws_evaluation else self._differentiate(replica, vector, batch)[0]
+            batch_gradient = (
+                None if self.traits.draws_evaluation else _to_array(self._differentiate(replica, vector, batch))[0]
+            )
         except (DataError, RuntimeError, ValueError, TypeError, IndexError) as error:
+            raise_if_of_machine(self.name, error)
             raise UsageError(
                 f"{self.name} cannot train with differential privacy, because its model or loss fails on a batch of "
                 f"one example ({describe_origin(error)}). Let it treat each example by itself."
@@ -130,12 +138,28 @@ class PerSampleGradients:
 
     def iterate(self, vector: Vector, examples: Examples) -> Iterator[npt.NDArray[np.float32]]:
         """Yield the gradient of each example's loss, in parts of shape (N, D) that do not grow with the examples."""
+        yield from map(_to_array, self._iterate_on_device(vector, examples))
+
+    def sum_clipped(self, vector: Vector, examples: Examples, clip: float) -> npt.NDArray[np.int64] | None:
+        """Return the result of ``dp_sgd.sum_clipped``, but compute it on the model's device. Only the sum leaves it."""
+        total = None
+        num_summed = 0
+        for gradients in self._iterate_on_device(vector, examples):
+            part_sum = clip_to_integers(gradients, STEPS / clip).sum(dim=0)
+            total = part_sum if total is None else total.add_(part_sum)
+            num_summed += len(gradients)
+            if should_stop(num_summed):
+                return None
+        return np.zeros(len(vector), np.int64) if total is None else total.cpu().numpy()
+
+    def _iterate_on_device(self, vector: Vector, examples: Examples) -> Iterator[Tensor]:
         replica = self.load_replica(vector, examples)
+        start = vector if replica.flat.is_cpu else replica.flat.clone()  # or each example would upload the model again
         source = self.open_batches(examples, replica.flat.device, replica.dtype)
         draws_random_numbers = self.traits.draws_evaluation
         if isinstance(source, DatasetBatches):
             for example, seed in source.iterate_alone(hashlib.sha256(vector.tobytes()).digest()):
-                yield self._differentiate(replica, vector, example, seed, draws=draws_random_numbers)
+                yield self._differentiate(replica, start, example, seed, draws=draws_random_numbers)
             return
 
         shape = describe_features(examples.features)
@@ -147,14 +171,14 @@ class PerSampleGradients:
         if self.part_sizes[shape]:
             names = self._list_names()
             for part in source.split(self.part_sizes[shape]):
-                yield _compute_gradients(replica.module.eval(), names, self.objective, part).cpu().numpy()
+                yield _compute_gradients(replica.module.eval(), names, self.objective, part)
             return
 
         # Compute the examples one by one, each with a seed that depends only on the model and this example.
         model_digest = hashlib.sha256(vector.tobytes()).digest()
         for row, example in enumerate(source.split(1)):
             digest = hashlib.sha256(model_digest + examples[row : row + 1].digest().encode()).digest()
-            yield self._differentiate(replica, vector, example, int.from_bytes(digest[:8]), draws=draws_random_numbers)
+            yield self._differentiate(replica, start, example, int.from_bytes(digest[:8]), draws=draws_random_numbers)
 
     def _choose_part_size(self, replica: FlatModule, example: Batch) -> int:
         """Return how many examples ``vmap`` should get at once, or 0 if it cannot compute this model."""
@@ -170,23 +194,54 @@ class PerSampleGradients:
         return max(1, _NUMBERS_PER_PART // (len(replica.flat) + activations))
 
     def _differentiate(
-        self, replica: FlatModule, vector: Vector, batch: Batch, seed: int = 0, *, draws: bool = False
-    ) -> npt.NDArray[np.float32]:
+        self, replica: FlatModule, vector: Vector | Tensor, batch: Batch, seed: int = 0, *, draws: bool = False
+    ) -> Tensor:
         """Return the gradient of a batch's loss, of shape (1, D). No earlier call affects it."""
         replica.restore(vector, seed)
-        module = replica.module.eval()
+        module = _set_differentiable_eval(replica.module)
         with replica.seeded(seed, draws or replica.recomputes), replica.drawing():
             loss = self.objective.loss(batch.feed(module, self.objective.feeds_labels), batch.labels)
             if not loss.requires_grad:
-                return np.zeros((1, len(vector)), np.float32)
+                return torch.zeros_like(replica.flat)[None]
             replica.differentiate(loss)
 
         with torch.no_grad():
             replica.collect()
-        return replica.gradient.cpu().numpy()[None].copy()
+        return replica.gradient[None].clone()
 
     def _list_names(self) -> list[str]:
         return [tensor.name for tensor, _, _ in self.info.layout]
+
+
+def clip_to_integers(gradients: Tensor, scale: float) -> Tensor:
+    """Return the rows that ``dp_sgd.add_clipped`` adds for gradients of shape (N, D), as int64 on their device.
+
+    As there, the bound on each row's length rests on whole numbers alone, so no device's rounding can break it.
+    """
+    numbers = gradients.double()
+    norms = torch.linalg.vector_norm(numbers, dim=1, keepdim=True) * scale
+    factors = scale * (STEPS / norms).clamp(max=1)
+    integers = numbers.mul_(factors).masked_fill_(~norms.isfinite(), 0).round_().long()
+
+    # Rounding can make a gradient too long again. A row that is short enough is divided by 1.
+    roots = integers.square().sum(dim=1, keepdim=True).double().sqrt().ceil().long().clamp(min=STEPS)
+    return integers.mul_(STEPS).div_(roots, rounding_mode="trunc")
+
+
+def _to_array(gradients: Tensor) -> npt.NDArray[np.float32]:
+    return gradients.cpu().numpy()
+
+
+def _set_differentiable_eval(module: nn.Module) -> nn.Module:
+    """Let a module compute as in evaluation mode, until it is restored.
+
+    cuDNN differentiates a recurrent layer only in training mode, which without dropout computes the same.
+    """
+    for layer in module.eval().modules():
+        if isinstance(layer, nn.RNNBase):
+            layer.dropout = 0.0
+            layer.train()
+    return module
 
 
 class _ResultCounter(TorchFunctionMode):

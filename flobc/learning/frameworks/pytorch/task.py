@@ -45,6 +45,7 @@ from flobc.learning.frameworks.pytorch.batches import (
     split_for_evaluation,
     split_for_statistics,
 )
+from flobc.learning.frameworks.pytorch.computed_tensors import describe_computed
 from flobc.learning.frameworks.pytorch.constant_answer import ConstantComparison, LastComparisons
 from flobc.learning.frameworks.pytorch.custom_loop import TrainModel, run_loop, validate_loop
 from flobc.learning.frameworks.pytorch.dataset_adapters import call_loader
@@ -106,6 +107,7 @@ from flobc.learning.frameworks.pytorch.task_checks import (
 )
 from flobc.learning.frameworks.pytorch.training import BatchCallback, LocalTraining, compute_means
 from flobc.learning.privacy.default_generators import mixing_seeds
+from flobc.learning.privacy.dp_sgd import sum_clipped
 from flobc.learning.privacy.secret_seed import SecretSeed, get_public_seed
 from flobc.learning.task_api.calls import is_replaced
 from flobc.learning.task_api.capabilities import Outcomes
@@ -295,7 +297,7 @@ class TorchTask:
             module = self._factory.build(seed=0)  # the trial may have changed shared tensors
 
         return replace(
-            describe_module(module, moving),
+            describe_computed(module, describe_module(module, moving)),
             files=self._build_exporter().digest_files(module),
             constants=tuple(digest_unsaved(module).items()),
         )
@@ -795,6 +797,22 @@ class TorchTask:
             The gradients of the next N examples, float32 of shape (N, D). N is chosen to limit the memory.
         """
         yield from self._build_gradients(examples).iterate(vector, examples)
+
+    def sum_clipped_gradients(self, vector: Vector, examples: Examples, clip: float) -> npt.NDArray[np.int64] | None:
+        """Clip and sum the gradients of :meth:`iterate_gradients` in whole numbers, on the device that computes them.
+
+        Args:
+            vector: The model, float32 of shape (D,).
+            examples: The examples of one private step.
+            clip: The largest norm of an example's gradient.
+
+        Returns:
+            The sum, of shape (D,), or None if the training was stopped.
+        """
+        is_replaced_here = getattr(self.iterate_gradients, "__func__", None) is not TorchTask.iterate_gradients
+        if is_replaced_here or get_device().type == "cpu":  # the compiled loop needs no copies in 64 bits
+            return sum_clipped(self, vector, examples, clip)
+        return self._build_gradients(examples).sum_clipped(vector, examples, clip)
 
     def _build_gradients(self, examples: Examples) -> PerSampleGradients:
         info = self.model_info()

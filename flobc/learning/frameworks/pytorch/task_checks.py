@@ -15,6 +15,7 @@ import numpy as np
 from flobc.errors import DataError, FlobcError, UsageError, describe_origin
 from flobc.learning.frameworks.pytorch.dataset_batches import is_repeatable
 from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule
+from flobc.learning.frameworks.pytorch.machine_errors import raise_if_of_machine
 from flobc.learning.frameworks.pytorch.model_probe import ModelTraits
 from flobc.learning.task_api.task import DatasetExamples, Examples, ModelInfo, TrainSettings, Vector, describe_features
 
@@ -29,13 +30,15 @@ def explaining_errors(name: str, examples: Examples) -> Iterator[None]:
     """Context manager around the model of the task ``name``, while it computes with ``examples``.
 
     Raises:
-        DataError: The model, the loss or torch raised any error but one of FLoBC's. The message describes the examples.
+        MachineError: A library or the device has failed.
+        DataError: The model, the loss or torch raised any other error. The message describes the examples.
     """
     try:
         yield
     except FlobcError:
         raise
     except Exception as error:  # torch or the user's own model may raise anything
+        raise_if_of_machine(name, error)
         raise DataError(
             f"{name} cannot use {_describe_examples(examples)} ({describe_origin(error)}). Check that "
             "data, model, loss and attacks fit together."

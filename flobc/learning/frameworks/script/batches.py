@@ -73,6 +73,6 @@ def move_batch(batch: Any, device: torch.device) -> Any:
     """Return a batch with all its tensors on ``device``. Tuples become lists."""
     if isinstance(batch, Mapping):
         return {name: move_batch(value, device) for name, value in batch.items()}
-    if isinstance(batch, tuple | list):
+    if isinstance(batch, tuple | list) and not hasattr(batch, "to"):  # a ``PackedSequence`` is a tuple too
         return [move_batch(value, device) for value in batch]
     return batch.to(device) if hasattr(batch, "to") else batch

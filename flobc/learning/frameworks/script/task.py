@@ -53,7 +53,7 @@ from flobc.learning.task_api.model_constants import (
     list_other_outputs,
 )
 from flobc.learning.task_api.model_files import describe_other_file, find_other_file
-from flobc.learning.task_api.model_spec import build_model_spec, list_without_constants
+from flobc.learning.task_api.model_spec import build_model_spec, find_difference
 from flobc.learning.task_api.small_shards import describe_small_shards
 from flobc.learning.task_api.stopping import get_max_steps, should_stop
 from flobc.learning.task_api.task import DataSource, Evaluation, Examples, ModelInfo, Splits, TrainResult, Vector
@@ -615,12 +615,9 @@ class ScriptTask:
 
         Raise UsageError if the script's tensors differ from those of ``model``.
         """
-        script_spec = build_model_spec(self.model_info(), model.chunk_size)
-        # Tensors that are constants are not compared, because a party may lack some of them or have further ones.
-        script_tensors = list_without_constants(script_spec)
-        chain_tensors = list_without_constants(model)
-        differing_tensor = _find_difference(script_tensors, chain_tensors)
-        if differing_tensor:
+        difference = find_difference(build_model_spec(self.model_info(), model.chunk_size), model)
+        if difference:
+            differing_tensor = next(filter(None, difference)).name
             raise UsageError(
                 f"The tensor {differing_tensor} of {self.name} differs from the chain's; use the chain's model."
             )

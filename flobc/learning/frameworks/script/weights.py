@@ -19,6 +19,7 @@ from torch.nn.parallel import DataParallel, DistributedDataParallel
 from torch.nn.parameter import is_lazy
 
 from flobc.errors import UsageError
+from flobc.learning.frameworks.pytorch.computed_tensors import describe_computed
 from flobc.learning.frameworks.pytorch.model_factory import compute_digest, list_embeddings, view_as_floats
 from flobc.learning.frameworks.pytorch.placement import get_local, is_distributed, list_sharded
 from flobc.learning.frameworks.script.ranks import Ranks
@@ -153,7 +154,8 @@ class Weights:
 
         if not any(each.kind == "train" for each in infos_by_id.values()):
             raise UsageError("The model has no parameter that can be trained; build one with requires_grad=True.")
-        return ModelInfo(tuple(infos_by_id.values()), tuple(map(self._strip_wrappers, list_embeddings(self._module))))
+        info = ModelInfo(tuple(infos_by_id.values()), tuple(map(self._strip_wrappers, list_embeddings(self._module))))
+        return describe_computed(unwrap(self._module), info)
 
     def digest_buffers(self) -> dict[str, bytes]:
         """Return a digest of each exchanged buffer but running statistics. Call this before the first ``load``."""

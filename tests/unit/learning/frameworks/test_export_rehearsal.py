@@ -90,7 +90,8 @@ def test_sharing_a_base_changes_no_result(kind, monkeypatch):
         vector = task.train(task.initial_vector(0), ROWS, TrainSettings(steps=3), 1).vector
         count = len(builds)
         task.restore_model(vector, build_model_spec(task.model_info(), 64))[0].weight.zero_()  # as merging would
-        return (task.model_info(), vector.tolist(), task.evaluate(vector, ROWS)), count
+        tensors = build_model_spec(task.model_info(), 64).tensors
+        return (tensors, vector.tolist(), task.evaluate(vector, ROWS)), count
 
     expected, _ = train()
     monkeypatch.setattr("flobc.learning.frameworks.pytorch.model_factory._LARGE_BASE", 1)

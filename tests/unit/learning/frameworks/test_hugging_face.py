@@ -11,11 +11,13 @@ from flobc import run
 from flobc.errors import UsageError
 from flobc.learning.data.partitioning import split_three_ways
 from flobc.learning.frameworks.huggingface import build_hugging_face_task, tokenize
+from flobc.learning.frameworks.pytorch.computed_tensors import describe_computed
 from flobc.learning.frameworks.pytorch.determinism import own_randomness
+from flobc.learning.frameworks.pytorch.model_factory import describe_module
 from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.frameworks.tensor_files import compare_tensors
 from flobc.learning.frameworks.thread_limits import limit_threads
-from flobc.learning.task_api.model_spec import build_model_spec
+from flobc.learning.task_api.model_spec import build_model_spec, find_difference
 from flobc.learning.task_api.task import DataSource, Examples, Splits, TrainSettings
 from tests.support.pretrained import SMALL, write_bert
 
@@ -218,3 +220,46 @@ def test_an_export_needs_no_data(tmp_path):
     without_data.save_folder(vector, spec, tmp_path / "out")
     require_proved(tmp_path / "out", task, vector)
     assert (tmp_path / "out" / "tokenizer.json").exists()
+
+
+@pytest.mark.parametrize("kind", ["lora", "pissa", "4 bits"])
+def test_only_the_checkpoint_must_have_the_same_bytes_on_another_machine(tmp_path, kind):
+    """CHAIN-19. The head is drawn at random, and PiSSA and quantisation compute their weights."""
+    transformers = pytest.importorskip("transformers")
+    peft = pytest.importorskip("peft")
+    sizes = {
+        "vocab_size": 9,
+        "hidden_size": 64,
+        "intermediate_size": 64,
+        "num_hidden_layers": 1,
+        "num_attention_heads": 2,
+    }
+    transformers.BertModel(transformers.BertConfig(**sizes), add_pooling_layer=False).save_pretrained(tmp_path)
+    quantization = transformers.BitsAndBytesConfig(load_in_4bit=True, bnb_4bit_use_double_quant=True)
+    options = {"quantization_config": quantization} if kind == "4 bits" else {}
+    adapter = peft.LoraConfig(task_type="SEQ_CLS", init_lora_weights="pissa" if kind == "pissa" else True)
+    model = peft.get_peft_model(
+        transformers.BertForSequenceClassification.from_pretrained(tmp_path, **options), adapter
+    )
+    bert = model.get_base_model().bert
+    query = bert.encoder.layer[0].attention.self.query.base_layer.weight
+
+    def describe():
+        return build_model_spec(describe_computed(model, describe_module(model)), 1024)
+
+    def scale(tensor, factor):
+        tensor.data *= factor
+
+    agreed = describe()
+    scale(model.get_base_model().classifier.original_module.weight, 1 + 1e-6)
+    computed = (
+        query.quant_state.state2.absmax if kind == "4 bits" else query if kind == "pissa" else bert.pooler.dense.weight
+    )
+    scale(computed, 1 + 1e-6)
+    assert describe() != agreed
+    assert find_difference(describe(), agreed) is None
+
+    scale(computed, 1.5)
+    assert find_difference(describe(), agreed) is not None
+    scale(bert.embeddings.word_embeddings.weight, 1 + 1e-6)
+    assert "word_embeddings" in find_difference(describe(), agreed)[0].name

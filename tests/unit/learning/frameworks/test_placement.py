@@ -13,25 +13,17 @@ from flobc import DatasetExamples, Examples, Splits, TorchTask, TrainSettings
 from flobc.errors import UsageError
 from flobc.learning.frameworks.pytorch import device
 from flobc.learning.task_api.model_spec import build_model_spec
-from tests.support.second_device import SecondDevice
 
 ROWS = np.random.default_rng(0).standard_normal((8, 4), np.float32)
 TABLE = Examples(ROWS, (ROWS[:, 0] > 0).astype(int))
 SETTINGS = TrainSettings(batch_size=4, momentum=0.5, clip_norm=0.5)
 
 
-@pytest.fixture(params=["stand-in", pytest.param("real", marks=pytest.mark.gpu)])
-def gpu(request, monkeypatch):
-    """The last GPU, or a stand-in. The node's device is the CPU."""
+@pytest.fixture
+def gpu(monkeypatch):
+    """The last GPU. The node's device is the CPU."""
     monkeypatch.setattr(device, "_chosen", "cpu")
-    if request.param == "real":
-        yield torch.device("cuda", torch.cuda.device_count() - 1)
-        return
-    monkeypatch.setattr(device, "_find_device", lambda name: torch.device("cpu" if name == "cpu" else "meta"))
-    create = torch.tensor  # it bypasses the mode
-    monkeypatch.setattr(torch, "tensor", lambda *values, device=None, **more: create(*values, **more).to(device))
-    with SecondDevice():
-        yield torch.device("meta")
+    return torch.device("cuda", torch.cuda.device_count() - 1)
 
 
 def define_model(first, last, seen):
@@ -71,7 +63,7 @@ def learn(build, examples=TABLE, **options):
     return np.append(vector, results)
 
 
-@pytest.mark.slow
+@pytest.mark.gpu
 @pytest.mark.parametrize("loop", [None, train_model])
 @pytest.mark.parametrize("node", ["cpu", "gpu"])
 @pytest.mark.parametrize("built", ["cpu cpu", "gpu gpu", "gpu cpu", "cpu gpu"])

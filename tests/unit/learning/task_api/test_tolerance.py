@@ -5,6 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
+from flobc.learning.task_api.model_constants import digest_numbers, is_same_constant
 from flobc.learning.task_api.tolerance import are_close
 
 WEIGHTS = np.random.default_rng(0).standard_normal((700, 800), np.float32)
@@ -51,3 +52,10 @@ def test_special_arrays(received: list[float], built: list[float], expected: boo
 def test_bfloat16_may_differ_by_one_step():
     assert are_close([1 + 2**-7], [1.0], dtype="bfloat16")
     assert not are_close([1 + 2**-7], [1.0])
+
+
+def test_no_constant_lies_at_the_edge_of_its_digest():
+    """CHAIN-19. These values cross several edges of each grid."""
+    digests = [digest_numbers([value, -2.0]) for value in np.linspace(1, 1.001, 1000)]
+    assert all(map(is_same_constant, digests, digests[1:]))
+    assert not is_same_constant(digests[0], digests[-1])

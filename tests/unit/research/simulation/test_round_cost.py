@@ -44,7 +44,9 @@ class LineCounter(Observer):
 def count_lines(trainers: int, sync: str, *, has_network: bool) -> Counter[str]:
     counter = LineCounter()
     if has_network:
-        simulate_text(f"run: {{trainers: {trainers}, validators: 4, rounds: 2, sync: {sync}}}", observer=counter)
+        # Chance decides how many updates the round gets. With this seed, their number grows like that of the trainers.
+        settings = f"trainers: {trainers}, validators: 4, rounds: 2, sync: {sync}, seed: 1"
+        simulate_text(f"run: {{{settings}}}", observer=counter)
     else:
         run(task=numpy_task, trainers=trainers, rounds=2, sync=sync, workers=1, observer=counter)
     return counter.lines

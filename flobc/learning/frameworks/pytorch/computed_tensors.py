@@ -1,0 +1,139 @@
+"""Tell the frozen tensors that a module's code has computed from those that it has read from a checkpoint.
+
+torch does not record where a tensor's values come from, so this follows rules (ADR 115):
+
+- The backbone of a pretrained transformers model has read its tensors, and so has any part with a large frozen base.
+- Quantisation and adapters such as PiSSA compute new weights from such a base. These are too large to travel.
+- Integers, zeros and running statistics are exact. Every other tensor may have been computed, and travels.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from itertools import chain
+from typing import Any, NamedTuple
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+
+from flobc.learning.frameworks.pytorch.huggingface_files import (
+    changes_base,
+    has_adapter,
+    import_library,
+    is_of_transformers,
+)
+from flobc.learning.frameworks.pytorch.model_factory import compute_digest, has_large_base
+from flobc.learning.frameworks.pytorch.placement import is_distributed
+from flobc.learning.task_api.computed_tensors import are_sketches_close, compute_sketch, decode_values
+from flobc.learning.task_api.task import ModelInfo
+from flobc.protocol.genesis import MAX_COMPUTED_BYTES, STORED_DTYPES, ComputedTensor, TensorSpec
+
+_STATISTICS = ("running_mean", "running_var")
+
+
+class Computed(NamedTuple):
+    """The fields ``sketch`` and ``values`` of a ``TensorInfo``."""
+
+    sketch: bytes
+    values: bytes = b""
+
+
+def describe_computed(module: nn.Module, info: ModelInfo) -> ModelInfo:
+    """Return ``info`` with the sketches and values of those frozen tensors that the module has computed."""
+    computed = find_computed(module, [tensor.name for tensor in info.tensors if tensor.kind == "frozen"])
+    tensors = (
+        replace(each, **computed[each.name]._asdict()) if each.name in computed else each for each in info.tensors
+    )
+    return replace(info, tensors=tuple(tensors))
+
+
+def find_computed(module: nn.Module, frozen_names: list[str]) -> dict[str, Computed]:
+    """Return the computed ones of these frozen tensors, by their names in the state dict."""
+    state = module.state_dict(keep_vars=True)
+    frozen = {name: state[name] for name in frozen_names if name in state and not is_distributed(state[name])}
+    computed = dict(_sketch_changed_base(module, frozen))
+
+    read_ids = set(map(id, _list_read(module)))
+    room_bytes = MAX_COMPUTED_BYTES
+    for name, tensor in frozen.items():
+        dtype = str(tensor.dtype).removeprefix("torch.")
+        is_exact = dtype not in STORED_DTYPES or id(tensor) in read_ids or name.endswith(_STATISTICS)
+        if is_exact or name in computed or tensor.nbytes > room_bytes or not tensor.any():
+            continue
+
+        room_bytes -= tensor.nbytes + -tensor.nbytes % 4
+        real = torch.view_as_real(tensor.resolve_conj()) if tensor.is_complex() else tensor
+        values = real.detach().cpu().contiguous().reshape(-1).view(torch.uint8).numpy().tobytes()
+        # On the logarithmic scale, a mask's huge numbers do not hide the others.
+        numbers = np.nan_to_num(decode_values(values, STORED_DTYPES[dtype]).astype(np.float64))
+        computed[name] = Computed(compute_sketch(np.arcsinh(numbers)), values)
+    return computed
+
+
+def find_other_tensor(
+    module: nn.Module, frozen: Sequence[TensorSpec], computed: Sequence[ComputedTensor]
+) -> str | None:
+    """Return the name of a chain's frozen tensor that a module lacks or has otherwise, but for rounding, or None."""
+    state = module.state_dict()
+    differing = {
+        each.name for each in frozen if each.name not in state or compute_digest(state[each.name]) != each.digest
+    }
+    built = find_computed(module, [each.name for each in frozen]) if differing else {}
+    sketches = {each.name: each.sketch for each in computed if each.name in built}
+
+    for tensor in frozen:
+        name = tensor.name
+        # The sketch of a quantised weight covers its scales, so it counts even if the digests are equal.
+        is_alike = (
+            are_sketches_close(sketches[name], built[name].sketch, tensor.dtype)
+            if name in sketches
+            else name not in differing
+        )
+        if not is_alike:
+            return name
+    return None
+
+
+def _list_read(module: nn.Module) -> Iterator[Tensor]:
+    """Yield the tensors that come from a checkpoint, as far as the module shows it."""
+    backbone = getattr(module, "base_model") if _is_pretrained(module) else None  # noqa: B009 - a property of transformers
+    if backbone is not None:  # a checkpoint often lacks the head and the pooler, which are then drawn at random
+        tensors = chain(backbone.named_parameters(), backbone.named_buffers())
+        yield from (tensor for name, tensor in tensors if not name.startswith("pooler."))
+
+    # Judge each part alone, because a small one beside a large base may well be computed.
+    for part in () if backbone is module else module.children():
+        if any(map(_is_pretrained, part.modules())):
+            yield from _list_read(part)
+        elif has_large_base(part):
+            yield from part.parameters()
+
+
+def _is_pretrained(module: nn.Module) -> bool:
+    return is_of_transformers(module) and not has_adapter(module) and bool(module.name_or_path)
+
+
+def _sketch_changed_base(module: nn.Module, frozen: Mapping[str, Tensor]) -> Iterator[tuple[str, Computed]]:
+    """Yield the sketches of the weights that quantisation or an adapter has computed from a pretrained base."""
+    is_subtracted = any(has_adapter(part) and changes_base(part) for part in module.modules())
+    for name, tensor in frozen.items():
+        if _is_quantised(tensor):
+            yield name, _sketch(import_library("bitsandbytes.functional").dequantize_4bit(*_read_quantised(tensor)))
+        elif _is_quantised(frozen.get(name[: name.rfind("weight.") + len("weight")])):
+            yield name, Computed(sketch=b"")  # the scales of a quantised weight, whose own sketch covers them
+        elif is_subtracted and name.endswith(".base_layer.weight"):
+            yield name, _sketch(tensor)
+
+
+def _is_quantised(tensor: Tensor | None) -> bool:
+    return getattr(tensor, "quant_state", None) is not None
+
+
+def _read_quantised(weight: Any) -> tuple[Tensor, Any]:
+    return weight.data, weight.quant_state
+
+
+def _sketch(weights: Tensor) -> Computed:
+    return Computed(compute_sketch(weights.detach().to("cpu", torch.float32).numpy()))

@@ -1,0 +1,53 @@
+"""Give an export the chain's own bytes of the frozen tensors that this machine computes a little otherwise."""
+
+from __future__ import annotations
+
+from flobc.chain.readers import ChainReader
+from flobc.errors import DataError, UsageError
+from flobc.learning.frameworks.tensor_files import Replacement
+from flobc.learning.task_api.computed_tensors import decode_values, unpack_computed
+from flobc.learning.task_api.task import Task, compute_tensor_digest
+from flobc.learning.task_api.tolerance import are_close
+from flobc.protocol.genesis import STORED_DTYPES
+
+
+def list_replacements(reader: ChainReader, task: Task) -> list[Replacement]:
+    """Return the tensors that a task's files must get from the chain. There are none on the machine that made it.
+
+    Raises:
+        DataError: The chain's computed tensors are needed, but missing or damaged.
+        UsageError: One of them is not what the task computes.
+    """
+    model = reader.genesis.model
+    if not model.stored_tensors:
+        return []
+    built = {tensor.name: tensor for tensor in task.model_info().tensors if tensor.values}
+    differing_names = {
+        each.name for each in model.stored_tensors if each.name in built and built[each.name].digest != each.digest
+    }
+    if not differing_names:
+        return []
+
+    vector = reader.model(reader.genesis.computed_tensors)
+    if vector is None:
+        raise DataError(
+            f"This machine computes {min(differing_names)} a little otherwise than the chain has it, and "
+            f"{reader.name} lacks the chain's values; choose a copy of the chain with its first model."
+        )
+
+    replacements = []
+    for tensor, values in unpack_computed(model, vector):
+        if tensor.name not in differing_names:
+            continue
+        if compute_tensor_digest(tensor.dtype, tensor.shape, values) != tensor.digest:
+            raise DataError(f"The frozen tensor {tensor.name} in {reader.name} is damaged; choose another copy.")
+
+        own = built[tensor.name]
+        dtype = STORED_DTYPES[tensor.dtype]
+        if not are_close(decode_values(values, dtype), decode_values(own.values, dtype), dtype=dtype):
+            raise UsageError(
+                f"The frozen tensor {tensor.name} of {task.name} has other values here than on the chain; use the "
+                "weights with which the chain was created."
+            )
+        replacements.append(Replacement(own.digest, values))
+    return replacements

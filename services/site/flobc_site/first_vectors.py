@@ -1,0 +1,76 @@
+"""Obtains the first vectors of a study whose proposal had no room for them, before any node starts (STUDY-34).
+
+The site's check before its consent saw only a sketch of the first model. So the whole model is compared here, because
+chosen weights can ask about single patients, through a validator's losses as well as through a trainer's updates.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from flobc.adapters.filesystem.stores import FileModels
+from flobc.adapters.grpc import BlobClient, TlsSettings
+from flobc.errors import DataError, TransientError
+from flobc.learning.task_api.calls import closing_task
+from flobc.learning.task_api.task import Vector
+from flobc.protocol.genesis import Genesis
+from flobc_site.job import Job
+
+_WAIT_S = 600.0
+"""The proposer's site starts the study, so its validator soon listens. A site also tries a failed start again."""
+_RETRY_S = 1.0
+
+
+@dataclass(frozen=True)
+class Source:
+    """The ``validators`` of a study as HOST:PORT, and the ``tls`` files with which this site calls them."""
+
+    validators: Sequence[str]
+    tls: TlsSettings
+    genesis: Genesis
+
+
+def obtain_first_vectors(inputs: Path, data: Path, source: Source, store: Path | None) -> None:
+    """Take each first vector from the site, from the task if it builds the same bytes, or else from a validator.
+
+    This runs the task's code and holds its model, so call it in a process that ends afterwards.
+
+    Args:
+        inputs: The folder that the site has written.
+        data: The folder with the data sets.
+        source: Where to fetch what this site lacks.
+        store: The folder of the models of the site's validator, which gets the vectors; None without a validator.
+
+    Raises:
+        DataError: If no validator sends a vector, or the first model is not what the proposal has announced.
+    """
+    job = Job(inputs, data)
+    with closing_task(job.task):
+        for digest in source.genesis.first_vectors:
+            vector = job.find_first_vector(digest)
+            if vector is None:
+                vector = _fetch(source, digest)
+            if digest == source.genesis.initial_model:
+                job.require_announced(vector)
+            if store is not None:
+                store.mkdir(exist_ok=True)
+                FileModels(store).put(digest, vector)
+
+
+def _fetch(source: Source, digest: bytes) -> Vector:
+    until_s = time.monotonic() + _WAIT_S
+    with closing(BlobClient(list(source.validators), source.tls, genesis=source.genesis)) as client:
+        while time.monotonic() < until_s:
+            with suppress(TransientError):  # the validators are starting
+                if (vector := client.get_model(digest)) is not None:
+                    return vector
+            time.sleep(_RETRY_S)
+
+    raise DataError(
+        f"No validator has sent the study's first model ({digest.hex()[:12]}) within {_WAIT_S / 60:.0f} minutes; "
+        "propose the study again at a site that validates, with --dir."
+    )

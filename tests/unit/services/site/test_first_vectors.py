@@ -1,0 +1,112 @@
+"""A site compares the first model that it receives with the one that the study's task builds (STUDY-34)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from flobc.adapters.filesystem.stores import encode_model
+from flobc.errors import DataError
+from flobc.learning.task_api.computed_tensors import compute_sketch
+from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.studies.site.directory import SiteDirectory, name_given_vector
+from flobc.studies.site.job_folder import MODELS, JobPlan, write_job_input
+from flobc.studies.site.proposal_disclosure import Sample
+from flobc.studies.site.proposing import Terms, build_proposal
+from flobc_site.job import Job
+from tests.support.studies import FEDERATION
+
+PLAN = JobPlan(trains=True, is_external=False, min_patients=5, has_validation=False, environment={})
+SMALL = "synthetic:examples=400,features=2,classes=2"
+LARGE = "synthetic:parameters=300000"
+"""No proposal has room for it."""
+
+
+def propose(task, change):
+    """Return a proposal whose first model is ``change`` of the task's own, and that model."""
+    large = {}
+    terms = Terms("risk", "Risk", "patients", 0)
+    proposal = build_proposal(FEDERATION.newest, terms, task, {}, Sample(None), on_too_large=large.__setitem__)
+    first_model = change(large.get(proposal.genesis.initial_model, np.frombuffer(proposal.first_model, "<f4")).copy())
+
+    digest = compute_model_digest(first_model, proposal.genesis.model.chunk_size)
+    assert digest != proposal.genesis.initial_model
+    fields = {"first_model_sketch": compute_sketch(first_model)} if large else {"first_model": first_model.tobytes()}
+    return replace(proposal, genesis=replace(proposal.genesis, initial_model=digest), **fields), first_model
+
+
+@pytest.fixture
+def open_job(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)  # a job changes the working directory
+
+    def open_job(proposal, models=()):
+        write_job_input(tmp_path / "input", proposal, PLAN, models)
+        return Job(tmp_path / "input", tmp_path / "data")
+
+    return open_job
+
+
+def round_otherwise(vector):
+    return np.nextafter(vector, np.float32(np.inf), where=vector != 0, out=vector)
+
+
+def choose_one_weight(vector):
+    vector[1] += 0.05 * np.abs(vector).mean()
+    return vector
+
+
+def list_topics(job):
+    return [finding.topic for finding in job.check().findings if finding.level != "note"]
+
+
+@pytest.mark.parametrize("task", [SMALL, LARGE])
+def test_another_processor_is_not_reported(open_job, task):
+    proposal, first_model = propose(task, round_otherwise)
+    job = open_job(proposal)
+    assert "model" not in list_topics(job)
+    job.require_announced(first_model)
+
+
+@pytest.mark.parametrize(("task", "change"), [(SMALL, choose_one_weight), (LARGE, np.flip)])
+def test_chosen_weights_are_reported_and_left_to_the_steward(open_job, task, change):
+    proposal, first_model = propose(task, change)
+    job = open_job(proposal)
+    assert "model" in list_topics(job)
+    job.require_announced(first_model)
+
+
+def test_invalid_first_model_that_its_sketch_hides(open_job):
+    proposal, first_model = propose(LARGE, choose_one_weight)
+    job = open_job(proposal)
+    assert "model" not in list_topics(job)
+    with pytest.raises(DataError, match="not the one that its task builds"):
+        job.require_announced(first_model)
+
+
+def test_a_site_keeps_a_given_model_while_a_study_needs_it(open_job, tmp_path):
+    proposal, first_model = propose(LARGE, round_otherwise)
+    digest = proposal.genesis.initial_model
+    given = tmp_path / "requests" / "proposals" / name_given_vector(digest)
+    given.parent.mkdir(parents=True)
+    given.write_bytes(encode_model(first_model))
+    directory = SiteDirectory(tmp_path)
+
+    job = open_job(proposal, directory.list_models())
+    assert np.array_equal(job.find_first_vector(digest), first_model)
+
+    given_s = given.stat().st_mtime
+    for needed, now_s, stays in (([], given_s, True), ([digest], given_s + 1e6, True), ([], given_s + 1e6, False)):
+        directory.drop_given_vectors(needed, now_s)
+        assert given.exists() == stays
+
+
+def test_invalid_link_in_place_of_a_given_model_copies_no_secret(open_job, tmp_path):
+    proposal, _ = propose(LARGE, round_otherwise)
+    (tmp_path / "secrets.json").write_text("keys")
+    given = tmp_path / name_given_vector(proposal.genesis.initial_model)
+    given.symlink_to(tmp_path / "secrets.json")
+
+    open_job(proposal, [given])
+    assert not any((tmp_path / "input" / MODELS).iterdir())
