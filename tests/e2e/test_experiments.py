@@ -152,6 +152,18 @@ def test_only_some_trials(tmp_path: Path, capsys: pytest.CaptureFixture[str]) ->
     assert "No trial matches --only none/two" in capsys.readouterr().err
 
 
+def test_each_only_counts(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    def list_names(*words: str) -> list[str]:
+        assert experiment(write(tmp_path), "--list", *words) == 0
+        return capsys.readouterr().out.splitlines()
+
+    first, *others, last = list_names()
+    assert others
+    assert list_names("--only", last, "--only", first) == [first, last]
+    assert experiment(write(tmp_path), "--list", "--only", "unknown", "--only", first) == 2
+    assert "No trial matches --only unknown" in capsys.readouterr().err
+
+
 def test_a_directory_of_something_else_is_left_alone(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "out").mkdir()
     (tmp_path / "out" / "thesis.txt").write_text("mine")

@@ -33,7 +33,8 @@ EXIT_FAILED = 1
 @option(
     "--only",
     text("a trial", metavar="TRIAL"),
-    "run only trials whose name contains TRIAL, or matches a pattern such as grid/*",
+    "run only trials whose name contains TRIAL, or matches a pattern such as grid/*; may be repeated",
+    multiple=True,
 )
 @option("--workers", WORKERS, "number of cores to use; 0 means all", default=0)
 @flag("--quick", "run only one seed and few rounds, to try the experiment")
@@ -43,7 +44,7 @@ def experiment(
     out: Path | None,
     seeds: int | None,
     rounds: int | None,
-    only: str | None,
+    only: tuple[str, ...],
     workers: int,
     quick: bool,
     is_listing: bool,
@@ -67,14 +68,19 @@ def experiment(
         console.answer({"experiments": titles}, table=(("experiment", "about"), titles.items()))
         return
 
+    from flobc.research.experiments.runner import (  # noqa: PLC0415 - needs matplotlib
+        RunOptions,
+        build_command,
+        choose_trials,
+        run_experiment,
+    )
+
     experiment_file = load_experiment(name)
     if is_listing:
         trials = list_trials(f"{experiment_file.name}.yaml", experiment_file.experiment, overrides)
-        names = [trial.name for trial in trials]
+        names = [trial.name for trial in choose_trials(trials, only)]
         console.answer({"experiment": experiment_file.name, "trials": names}, "\n".join(names))
         return
-
-    from flobc.research.experiments.runner import RunOptions, build_command, run_experiment  # noqa: PLC0415 - needs matplotlib
 
     # Results of --quick stay apart from full results.
     folder = f"{experiment_file.name}-quick" if quick else experiment_file.name

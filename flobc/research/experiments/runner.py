@@ -38,13 +38,13 @@ class RunOptions:
 
     Attributes:
         overrides: Values that replace those of the experiment's file.
-        only: A part of the names of the trials to run, or a pattern. Default: all trials.
+        only: A part of the names of the trials to run, a pattern, or several of these. Default: all trials.
         workers: How many trials run at a time, if there is no executor.
         command: The command line that the report names. Default: one for the copy of the experiment beside the report.
     """
 
     overrides: Overrides = field(default_factory=Overrides)
-    only: str | None = None
+    only: str | Sequence[str] = ()
     workers: int = 1
     command: str = ""
 
@@ -200,21 +200,28 @@ def deduplicate(trials: Sequence[Trial]) -> list[Trial]:
     return list(reversed(first_by_digest.values()))
 
 
-def choose_trials(trials: Sequence[Trial], only: str | None) -> list[Trial]:
-    """Return the trials whose name contains or matches the pattern ``only``.
+def choose_trials(trials: Sequence[Trial], only: str | Sequence[str]) -> list[Trial]:
+    """Return the trials whose name contains or matches any pattern of ``only``, or all trials if it is empty.
 
     Raises:
-        UsageError: If there are none.
+        UsageError: If a pattern matches no trial.
     """
-    if only is None:
+    if not only:
         return list(trials)
 
-    pattern = only if any(sign in only for sign in "*?[") else f"*{only}*"
-    matching_trials = [trial for trial in trials if fnmatch.fnmatchcase(trial.name, pattern)]
-    if not matching_trials:
-        names = [trial.name for trial in trials]
-        raise UsageError(f"No trial matches --only {only}{suggest(only, names)} --list shows all {len(names)}.")
-    return matching_trials
+    names = [trial.name for trial in trials]
+    chosen_names: set[str] = set()
+    for text in _list_patterns(only):
+        pattern = text if any(sign in text for sign in "*?[") else f"*{text}*"
+        matching_names = [name for name in names if fnmatch.fnmatchcase(name, pattern)]
+        if not matching_names:
+            raise UsageError(f"No trial matches --only {text}{suggest(text, names)} --list shows all {len(names)}.")
+        chosen_names.update(matching_names)
+    return [trial for trial in trials if trial.name in chosen_names]
+
+
+def _list_patterns(only: str | Sequence[str]) -> Sequence[str]:
+    return [only] if isinstance(only, str) else only
 
 
 def describe_seeds(experiment_file: ExperimentFile, overrides: Overrides) -> str:
@@ -229,12 +236,14 @@ def describe_seeds(experiment_file: ExperimentFile, overrides: Overrides) -> str
     return f"seeds from {first_seed} on: " + ", ".join(f"{count} for {name}" for name, count in counts.items())
 
 
-def build_command(name: str, overrides: Overrides, only: str | None) -> str:
+def build_command(name: str, overrides: Overrides, only: str | Sequence[str]) -> str:
     """Return the command line that repeats this experiment, without ``--out``."""
     words = ["flobc", "experiment", Path(name).name]
-    for option_name, value in (("--seeds", overrides.seeds), ("--rounds", overrides.rounds), ("--only", only)):
+    for option_name, value in (("--seeds", overrides.seeds), ("--rounds", overrides.rounds)):
         if value is not None:
             words += [option_name, str(value)]
+    for pattern in _list_patterns(only):
+        words += ["--only", pattern]
     if overrides.quick:
         words.append("--quick")
     return shlex.join(words)
