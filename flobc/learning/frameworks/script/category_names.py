@@ -5,10 +5,11 @@ from __future__ import annotations
 import os
 from argparse import Namespace
 from collections.abc import Iterator, Mapping
+from dataclasses import fields, is_dataclass
 from numbers import Integral
+from types import SimpleNamespace
 from typing import Any
 
-import numpy as np
 from torch import nn
 
 from flobc.learning.frameworks.script.keras_models import KerasModule, list_layers, name_layers
@@ -16,6 +17,10 @@ from flobc.learning.task_api.model_constants import NAMES, digest_text
 
 _MAX_DEPTH = 4
 """pytorch-forecasting keeps categories two levels below ``hparams``. The limit also ends cycles."""
+_MAX_COLUMNS = 1000
+"""A list may have the categories of each column. A longer one is rather data, and would be slow to search."""
+_ENCODER_ATTRIBUTES = ("classes_", "categories_", "feature_names_in_")
+"""Where scikit-learn's encoders and scalers keep the names that they were fitted to."""
 
 
 def digest_category_names(module: nn.Module) -> dict[str, bytes]:
@@ -44,17 +49,7 @@ def digest_category_names(module: nn.Module) -> dict[str, bytes]:
 
 def _find_names(path: str, value: Any, depth: int) -> Iterator[tuple[str, list[str]]]:
     """Yield each list of texts, and each map between names and consecutive numbers, with its path and in its order."""
-    if isinstance(value, Namespace):
-        value = vars(value)
-    elif isinstance(value, np.ndarray) and value.dtype.kind in "UO":
-        value = value.tolist()
-    elif (
-        isinstance(value, Mapping)
-        and _is_numbering(list(value))
-        and all(isinstance(each, str) for each in value.values())
-    ):
-        value = [value[number] for number in sorted(value)]
-
+    value = _convert_to_container(value)
     if isinstance(value, list | tuple) and all(isinstance(each, str) for each in value):
         if not any(map(os.path.exists, value)):  # each site has its own files
             yield path, [str(each) for each in value]
@@ -63,6 +58,26 @@ def _find_names(path: str, value: Any, depth: int) -> Iterator[tuple[str, list[s
     elif isinstance(value, Mapping) and depth:
         for key, part in value.items():
             yield from _find_names(f"{path}.{key}".lstrip("."), part, depth - 1)
+    elif isinstance(value, list | tuple) and depth and len(value) <= _MAX_COLUMNS:
+        for index, part in enumerate(value):
+            yield from _find_names(f"{path}.{index}", part, depth - 1)
+
+
+def _convert_to_container(value: Any) -> Any:
+    """Return a configuration or an encoder as a dict, and an array or a numbering of texts as a list."""
+    if isinstance(value, Namespace | SimpleNamespace):
+        return vars(value)
+    if is_dataclass(value):
+        return {field.name: getattr(value, field.name, None) for field in fields(value)}
+    if type(value).__module__.startswith("sklearn."):
+        return {name: part for name, part in getattr(value, "__dict__", {}).items() if name in _ENCODER_ATTRIBUTES}
+    if hasattr(value, "tolist") and getattr(getattr(value, "dtype", None), "kind", None) in ("U", "O"):
+        return value.tolist()  # of numpy or pandas
+
+    is_numbered = isinstance(value, Mapping) and _is_numbering(list(value))
+    if is_numbered and all(isinstance(each, str) for each in value.values()):
+        return [value[number] for number in sorted(value)]
+    return value
 
 
 def _is_numbering(numbers: list[Any]) -> bool:

@@ -1,11 +1,13 @@
 """Sites compare what their models compute, and the names of categories and columns, without any of their data."""
 
+from dataclasses import make_dataclass
 from functools import partial
 from types import SimpleNamespace
 
 import numpy as np
 import pytest
 import torch
+from sklearn.preprocessing import LabelEncoder, OrdinalEncoder
 from torch import nn
 from torchmetrics import MeanSquaredError
 
@@ -113,6 +115,26 @@ def test_only_names_that_have_a_row_of_weights_are_compared():
     assert digest(kinds={"a": 0, "b": 1, "c": 2}) == digest(kinds=["a", "b", "c"]) != digest(kinds=["b", "a", "c"])
     assert digest(kinds={0: "a", 1: "b", 2: "c"}) == digest(kinds=np.array(list("abc"))) == digest(kinds=list("abc"))
     assert digest(series=list("abcde"), sizes={"a": 3, "b": 8}, files=[__file__] * 3) == {}
+
+
+@pytest.mark.parametrize(
+    "keep",
+    [
+        lambda names: [["yes", "no"], names],
+        lambda names: [{"column": "kind", "categories": names}],
+        lambda names: SimpleNamespace(kinds=names),
+        make_dataclass("Config", ["kinds"]),
+        lambda names: LabelEncoder().fit(names),
+        lambda names: OrdinalEncoder().fit([[name] for name in names]),
+    ],
+)
+def test_names_are_found_in_configurations_and_encoders(keep):
+    def digest(names):
+        model = nn.Embedding(3, 8)
+        model.hparams = {"inputs": keep(list(names))}
+        return digest_category_names(model)
+
+    assert digest("abc") == digest("abc") != digest("abd")
 
 
 def test_invalid_order_of_columns(tmp_path, monkeypatch):
