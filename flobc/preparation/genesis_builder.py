@@ -26,7 +26,12 @@ from flobc.learning.task_api.capabilities import (
 )
 from flobc.learning.task_api.common_examples import CommonExamples
 from flobc.learning.task_api.computed_tensors import pack_computed
-from flobc.learning.task_api.model_constants import describe_disagreement, list_doubts, list_model_constants
+from flobc.learning.task_api.model_constants import (
+    describe_disagreement,
+    describe_uncompared,
+    list_doubts,
+    list_model_constants,
+)
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_files import FILE_PREFIX, describe_other_file
 from flobc.learning.task_api.model_spec import build_layout, build_model_spec, find_difference
@@ -445,6 +450,8 @@ def validate_same_model(task: Task, genesis: Genesis) -> None:
 
     for warning in list_doubts(task.name, dict(info.constants), chain_constants):
         logger.warning("%s", warning)
+    if note := describe_uncompared(dict(info.constants), chain_constants):
+        logger.info("%s", note)
 
     difference = find_difference(build_model_spec(info, genesis.model.chunk_size), genesis.model)
     if difference is None:

@@ -117,6 +117,7 @@ def test_three_rounds_give_the_weights_of_the_librarys_uninterrupted_training(li
     constants = list_model_constants(result.prepared.genesis.model)
     assert "last_loss" not in constants
     assert has_outputs(constants) == (ranks == 1)
+    assert ("because the script has several ranks" in str(result.prepared.task.notes)) == (ranks > 1)
     assert constants[LOOP_LENGTH] == digest_text({"accelerate": "6", "keras": "24"}.get(library, "12"))
 
     with safe_open("alone.safetensors", "np") as alone:
@@ -490,6 +491,13 @@ model.hparams = {"labels": {"kind": {"a": int(index > 0), "b": int(index == 0)}}
     task.evaluate(first, splits.validation)
     assert caplog.text.count("compute different outputs, first in 1.") == 1
     assert caplog.text.count("or another order, in hparams.labels.kind, so") == 1
+
+
+def test_a_run_notes_that_batches_of_different_shapes_are_not_compared(capsys):
+    before = "options['validation'] = [(inputs, labels, torch.ones(len(inputs), 3 + index))]\n"
+    before += "options['evaluate'] = lambda batch: {'loss': model(batch[0]).square().mean()}; del options['loss']"
+    assert main(["run", write(before), "--rounds", "1", "--steps", "1", "--dir", "run"]) == 0
+    assert "".join(capsys.readouterr()).count("because their batches have different shapes") == 1
 
 
 def test_a_layer_that_sets_itself_up_in_its_first_call_does_so_before_round_1(caplog):

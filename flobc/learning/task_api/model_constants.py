@@ -108,6 +108,22 @@ def has_outputs(constants: Mapping[str, bytes]) -> bool:
     return any(name.startswith(_OUTPUTS) for name in constants)
 
 
+def describe_uncompared(own: Mapping[str, bytes], agreed: Mapping[str, bytes], reason: str = "") -> str | None:
+    """Return a note if a script's outputs cannot all be compared with the ``agreed`` ones; otherwise None.
+
+    ``reason`` says why the script has left out some of its ``own``, if it has.
+    """
+    shares_none = not any(name.startswith(_OUTPUTS) and name in agreed for name in own)
+    if not reason and shares_none and has_outputs(own) and has_outputs(agreed):
+        reason = "their batches have different shapes or types"
+    if not reason:
+        return None
+    return (
+        f"FLoBC cannot compare {'the' if shares_none else 'all'} outputs of the sites' models, because {reason}; make "
+        "sure that no constant of the model depends on a site's data (`flobc docs scripts sites-must-agree`)"
+    )
+
+
 def list_model_constants(model: ModelSpec) -> dict[str, bytes]:
     """Return the digest of each constant of a genesis, by its name."""
     constants = (tensor for tensor in model.tensors if tensor.name.startswith(CONSTANT_PREFIX))

@@ -252,12 +252,14 @@ class Exchange:
         return self._ranks.is_alone and not is_of_transformers(module)
 
     def _describe(self, loop: Loop, warnings: tuple[str, ...]) -> Description:
+        shared, uncompared = ({}, "") if missing.list_names() else self._digest_shared(loop)
         return Description(
             tensors=self._weights.info.tensors,
             embeddings=self._weights.info.embeddings,
             files=self._export.digest_files(),
             has_own_format=self._export.has_own_format,
-            shared={} if missing.list_names() else self._digest_shared(loop),
+            shared=shared,
+            uncompared=uncompared,
             missing=missing,
             examples=loop.examples,
             trained=digest_examples(loop.training_data),
@@ -293,11 +295,12 @@ class Exchange:
         """Return whether the node has stopped this training. All ranks get the same answer in the same step."""
         return self._ranks.share(self._ranks.is_first and is_present(self._folder / STOP))
 
-    def _digest_shared(self, loop: Loop) -> dict[str, bytes]:
+    def _digest_shared(self, loop: Loop) -> tuple[dict[str, bytes], str]:
         """Return the digests of the values that all sites must share, by name, except those in ``loop.varying``.
 
         These are the class numbers, the tokenizer's vocabulary, the loop's length, buffers, values outside the
         state dict, names of categories, and outputs. The module then has seeded weights, until the next request.
+        The second result is ``Description.uncompared``.
         """
         module = unwrap(loop.module)
         classes = read_classes(loop.training_data, loop.validation_data)
@@ -310,14 +313,17 @@ class Exchange:
             digests[LOOP_LENGTH] = digest_text(str(loop.length))
         digests |= self._weights.digest_buffers() | digest_unsaved(module, with_floats=True)
 
+        uncompared = ""
         if not is_of_transformers(module):
             digests |= digest_category_names(module)
+            uncompared = "" if self._ranks.is_alone else "the script has several ranks"
         if self._runs_seeded_batch(module):
             self._weights.fill_seeded()
             with self._evaluating():
-                digests |= list_seeded_outputs(module, loop.step)
+                outputs, uncompared = list_seeded_outputs(module, loop.step)
+            digests |= outputs
 
-        return {name: digest for name, digest in digests.items() if name not in loop.varying}
+        return {name: digest for name, digest in digests.items() if name not in loop.varying}, uncompared
 
     def _claim_folder(self) -> None:
         """Mark the node's folder as used by this process, and raise UsageError if it is taken or cannot be seen."""

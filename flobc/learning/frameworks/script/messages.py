@@ -47,6 +47,7 @@ class Description(Message):
         files: Those of ``ModelInfo``.
         has_own_format: Whether its library's format also holds what the state dict lacks.
         shared: The digests of the classes, constants, buffers and outputs that other sites may have to share.
+        uncompared: Why ``shared`` lacks some or all outputs, as a part of a sentence; otherwise empty.
         missing: This site's summaries of the common values that their file lacks.
         examples: The number of training examples.
         trained: Digests of the first training examples.
@@ -60,6 +61,7 @@ class Description(Message):
     files: tuple[tuple[str, bytes], ...]
     has_own_format: bool
     shared: dict[str, bytes]
+    uncompared: str
     missing: CommonValues
     examples: int
     trained: list[str]

@@ -8,7 +8,7 @@ validation step, and reduces the outputs of some layers to eight sums each. No v
 from __future__ import annotations
 
 import copy
-import logging
+import textwrap
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -29,8 +29,6 @@ from flobc.learning.frameworks.script.batches import count_batch
 from flobc.learning.frameworks.script.keras_models import KerasModule, name_layers
 from flobc.learning.task_api.model_constants import NUM_SUMS, digest_text, encode_outputs
 
-logger = logging.getLogger(__name__)
-
 _SEED = 0x0E7B
 _NUM_EXAMPLES = 2
 """One example would lose its dimension in models that squeeze their outputs."""
@@ -39,6 +37,7 @@ _NUM_FIRST_LAYERS = 8
 _NUM_LATER_LAYERS = 8
 """These are spread over the rest, because a difference can fade in a deep model. Each is an entry of the genesis."""
 _BYTE_VALUES = 256
+_MAX_ERROR_LENGTH = 160
 
 Sums = npt.NDArray[np.float64]
 
@@ -60,29 +59,36 @@ class StepFinishedError(Exception):
     """Ends a validation step once the model has run, before metrics and loggers see the seeded batch."""
 
 
-def list_seeded_outputs(module: nn.Module, step: ValidationStep) -> dict[str, bytes]:
+def list_seeded_outputs(module: nn.Module, step: ValidationStep) -> tuple[dict[str, bytes], str]:
     """Return the outputs of some layers for a seeded batch, as entries of ``ModelInfo.constants``.
 
-    The module must have seeded weights, and be in evaluation mode. The result is empty if no such batch can be built,
-    or if the step gives the model other data. It lacks the layers whose outputs are random, and those after an error.
+    The module must have seeded weights, and be in evaluation mode. There are no outputs if no such batch can be
+    built, or if the step gives the model other data. Layers whose outputs are random, and those after an error, have
+    none.
+
+    Returns:
+        The outputs, and why some or all are missing, as a part of a sentence. It is empty if none is missing.
     """
-    seeded = _read_seeded_batch(step)
-    if seeded is None:
-        return {}
+    try:
+        batch, form = build_seeded_batch(step.read_batch())
+    except Exception as error:  # the script's own loader runs here; its validation reports a real fault
+        return {}, f"no seeded batch can be built ({_describe_error(error)})"
 
-    batch, form = seeded
+    first, problem = _record(module, step, batch, seed=0)
     if not _feeds_only_batch(module, step, batch):
-        logger.info("The model's outputs are not compared, because its inputs do not come from the validation batch.")
-        return {}
+        return {}, problem or "the model's inputs do not seem to come from the validation batch alone"
 
-    first = _record(module, step, batch, seed=0)
-    second = _record(module, step, batch, seed=1)
+    second, _ = _record(module, step, batch, seed=1)
     names = [name for name in first if name in second and np.array_equal(first[name], second[name])]
+    if random_names := [name for name in first if name not in names]:
+        problem = problem or f"those of {random_names[0]} are random"
+    if not names:
+        return {}, problem or "no layer returns real numbers"
 
     later_names = names[_NUM_FIRST_LAYERS:]
     stride = len(later_names) // _NUM_LATER_LAYERS + 1
     chosen_names = names[:_NUM_FIRST_LAYERS] + later_names[::-stride][::-1]  # with the last layer
-    return dict(encode_outputs(name, form, first[name]) for name in chosen_names)
+    return dict(encode_outputs(name, form, first[name]) for name in chosen_names), problem
 
 
 def initialise_layers(module: nn.Module, step: ValidationStep) -> list[str]:
@@ -92,21 +98,19 @@ def initialise_layers(module: nn.Module, step: ValidationStep) -> list[str]:
     evaluation mode, so that the seeded batch enters no running statistic.
     """
     flags = {name: flag.clone() for name, flag in list_marks(module).items() if flag.numel() == 1}
-    seeded = _read_seeded_batch(step) if flags else None
-    if seeded is None:
+    if not flags:
+        return []
+    try:
+        batch, _ = build_seeded_batch(step.read_batch())
+    except Exception:  # ``list_seeded_outputs`` reports this
         return []
 
-    _record(module, step, seeded[0], seed=0)
+    _record(module, step, batch, seed=0)
     return [name for name, flag in list_marks(module).items() if name in flags and not torch.equal(flag, flags[name])]
 
 
-def _read_seeded_batch(step: ValidationStep) -> tuple[Any, str] | None:
-    """Return the result of :func:`build_seeded_batch` for the script's validation data, or None if there is none."""
-    try:
-        return build_seeded_batch(step.read_batch())
-    except Exception as error:  # the script's own loader runs here; its validation gives the better message
-        logger.info("The model cannot be run on a seeded batch (%s).", describe_origin(error))
-        return None
+def _describe_error(error: Exception) -> str:
+    return textwrap.shorten(describe_origin(error), _MAX_ERROR_LENGTH)
 
 
 def build_seeded_batch(batch: Any, seed: int = _SEED) -> tuple[Any, str]:
@@ -190,8 +194,8 @@ def _get_root(module: nn.Module) -> nn.Module:
     return root
 
 
-def _record(module: nn.Module, step: ValidationStep, batch: Any, seed: int) -> dict[str, Sums]:
-    """Run the step, and return the sums of each layer's first output, in the order in which the layers have ended."""
+def _record(module: nn.Module, step: ValidationStep, batch: Any, seed: int) -> tuple[dict[str, Sums], str]:
+    """Run the step. Return the sums of each layer's first output, in the order of their ends, and why it has failed."""
     root = _get_root(module)
     names = name_layers(root) if is_of_keras(root) else {id(layer): path for path, layer in root.named_modules()}
     sums: dict[str, Sums] = {}
@@ -206,19 +210,24 @@ def _record(module: nn.Module, step: ValidationStep, batch: Any, seed: int) -> d
             raise StepFinishedError
 
     with register_module_forward_hook(note):
-        _run_step(module, step, batch, seed)
-    return sums
+        problem = _run_step(module, step, batch, seed)
+    return sums, problem
 
 
-def _run_step(module: nn.Module, step: ValidationStep, batch: Any, seed: int) -> None:
-    """Run the step until it ends, fails, or a hook stops it. It leaves no trace in the layers or the generators."""
+def _run_step(module: nn.Module, step: ValidationStep, batch: Any, seed: int) -> str:
+    """Run the step until it ends, fails, or a hook stops it. It leaves no trace in the layers or the generators.
+
+    Returns:
+        Why it has failed, as a part of a sentence, or an empty text.
+    """
     with _restoring_attributes(module), own_randomness(seed), _computing_exactly():
         try:
             step.run(copy.deepcopy(batch))  # some models write to their inputs
         except StepFinishedError:
             pass
         except Exception as error:  # the seeded batch may be invalid for this model, which does not harm the training
-            logger.info("The model fails on a seeded batch, so fewer layers are compared (%s).", describe_origin(error))
+            return f"the validation step fails on a seeded batch ({_describe_error(error)})"
+    return ""
 
 
 def _is_loss_or_metric(layer: nn.Module) -> bool:

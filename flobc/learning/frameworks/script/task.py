@@ -47,6 +47,7 @@ from flobc.learning.task_api.model_constants import (
     SAME_CLOCK,
     describe_disagreement,
     describe_other_function,
+    describe_uncompared,
     has_outputs,
     list_doubts,
     list_model_constants,
@@ -167,6 +168,7 @@ class ScriptTask:
 
         self._warn_once = cache(partial(logger.warning, "%s"))
         self._has_warned_of_rates = False
+        self._uncompared_note: str | None = None
 
     def suggest_settings(self, trainers: int) -> Suggestions:
         """Return few nodes, because each is a process with its own model. Of the training, only ``steps`` applies."""
@@ -192,6 +194,8 @@ class ScriptTask:
             notes.append(
                 "all trainers read the same data; to give each its own, put {index} into the script's arguments"
             )
+        if self._uncompared_note:
+            notes.append(self._uncompared_note)
         return notes
 
     def describe_with(self, source: DataSource) -> None:
@@ -746,6 +750,11 @@ class ScriptTask:
                 process.close()
                 raise
         node.description = description
+
+        note = describe_uncompared(description.shared, self._description.shared, description.uncompared)
+        if note and not self._uncompared_note:
+            self._uncompared_note = note
+            logger.info("%s", note)
         return process
 
     def _validate_same_model(self, node: _Node, description: Description, first_description: Description) -> None:

@@ -18,7 +18,7 @@ from flobc.learning.frameworks.script.category_names import digest_category_name
 from flobc.learning.frameworks.script.ranks import Ranks
 from flobc.learning.frameworks.script.seeded_outputs import ValidationStep, build_seeded_batch, list_seeded_outputs
 from flobc.learning.frameworks.script.weights import Weights
-from flobc.learning.task_api.model_constants import has_outputs, list_other_outputs
+from flobc.learning.task_api.model_constants import describe_uncompared, has_outputs, list_other_outputs
 
 
 class Apply(nn.Module):
@@ -36,7 +36,7 @@ def observe(function, num_rows=5, depth=1, place=0):
     model = nn.Sequential(*layers[:place], Apply(function), *layers[place:]).eval()
     Weights(model, Ranks()).fill_seeded()
     with torch.no_grad():
-        return list_seeded_outputs(model, ValidationStep(partial(torch.randn, num_rows, 4), model))
+        return list_seeded_outputs(model, ValidationStep(partial(torch.randn, num_rows, 4), model))[0]
 
 
 def test_neither_data_nor_weights_nor_rounding_count():
@@ -73,18 +73,42 @@ def test_a_batch_keeps_its_form_and_none_of_its_values():
     assert form != build_seeded_batch(batch | {"image": torch.ones(5, 4)})[1]
 
     model = nn.Linear(1, 1)
-    assert not has_outputs(list_seeded_outputs(model, ValidationStep(SimpleNamespace, model)))
+    outputs, reason = list_seeded_outputs(model, ValidationStep(SimpleNamespace, model))
+    assert not has_outputs(outputs)
+    assert "a batch holds a SimpleNamespace" in reason
+
+
+def test_outputs_that_are_not_compared_have_a_note():
+    model = nn.Sequential(nn.Linear(4, 4), Apply(lambda rows: rows))
+
+    def probe(length):
+        return list_seeded_outputs(model, ValidationStep(partial(torch.ones, 3, length, 4), model))
+
+    short, reason = probe(5)
+    assert describe_uncompared(short, short, reason) is None
+    assert "the outputs of the sites' models, because their batches have" in describe_uncompared(probe(6)[0], short)
+
+    model[1].function = lambda rows: rows[4]
+    first_layer, reason = probe(5)
+    assert "all outputs of the sites' models, because the validation step fails" in describe_uncompared(
+        first_layer, short, reason
+    )
+
+    model[1].function = torch.rand_like
+    assert probe(5)[1] == "those of 1 are random"
 
 
 def test_a_step_that_looks_up_the_sites_examples_is_not_compared():
     model = nn.Linear(2, 2)
     examples = torch.randn(9, 2)
     indices = partial(torch.arange, 5)
-    assert list_seeded_outputs(model, ValidationStep(indices, lambda rows: model(examples[rows]))) == {}
-    assert list_seeded_outputs(model, ValidationStep(indices, lambda rows: model(examples)[rows])) == {}
+    for run in (lambda rows: model(examples[rows]), lambda rows: model(examples)[rows]):
+        outputs, reason = list_seeded_outputs(model, ValidationStep(indices, run))
+        assert outputs == {}
+        assert "come from the validation batch" in reason
 
     embedding = nn.Embedding(9, 2)
-    assert has_outputs(list_seeded_outputs(embedding, ValidationStep(indices, embedding)))
+    assert has_outputs(list_seeded_outputs(embedding, ValidationStep(indices, embedding))[0])
 
 
 def test_the_step_leaves_nothing_in_the_model():
@@ -99,7 +123,7 @@ def test_the_step_leaves_nothing_in_the_model():
         model.hidden = model[0](rows)
         model.results.append(model.error(model.hidden, rows))
 
-    assert len(list_seeded_outputs(model, ValidationStep(partial(torch.ones, 3, 2), run))) == 1
+    assert len(list_seeded_outputs(model, ValidationStep(partial(torch.ones, 3, 2), run))[0]) == 1
     assert (model.results, hasattr(model, "hidden"), model.error.update_count) == ([], False, 0)
 
     run(torch.ones(3, 2))
