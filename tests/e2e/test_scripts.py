@@ -500,6 +500,31 @@ def test_a_run_notes_that_batches_of_different_shapes_are_not_compared(capsys):
     assert "".join(capsys.readouterr()).count("because their batches have different shapes") == 1
 
 
+def test_series_that_a_model_divides_itself_are_no_overlap(caplog):
+    Path("series.py").write_text("""
+import flobc, lightning, torch
+class Forecaster(lightning.LightningModule):
+    def __init__(self):
+        super().__init__()
+        self.layer = torch.nn.Linear(1, 1)
+    def measure(self, part):
+        return (self.layer(part[:, :-1]) - part[:, 1:]).square().mean()
+    def training_step(self, series):
+        return self.measure(series[:, :9])
+    def validation_step(self, series, index, dataloader_idx=0):
+        self.log("val_loss", self.measure(series[:, 9:]))
+    def configure_optimizers(self):
+        return torch.optim.SGD(self.parameters(), 0.1)
+loader = torch.utils.data.DataLoader(torch.randn(6, 12, 1), 3)
+trainer = lightning.Trainer(max_epochs=9, logger=False, enable_checkpointing=False)
+flobc.federate(trainer, training=6 * 8)
+trainer.fit(Forecaster(), loader, [loader])
+""")
+    result = run(task="script:series.py", rounds=1, steps=1, **ALONE)
+    assert "also training examples" not in caplog.text
+    assert has_outputs(list_model_constants(result.prepared.genesis.model))
+
+
 def test_a_layer_that_sets_itself_up_in_its_first_call_does_so_before_round_1(caplog):
     before = """
 def set_up(layer, _inputs):

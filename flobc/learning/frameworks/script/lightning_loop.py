@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import inspect
+from collections.abc import Mapping
 from functools import partial
 from importlib import import_module
 from typing import Any
@@ -70,8 +71,10 @@ class _Hooks:
                 optimizers=trainer.optimizers,
                 examples=examples,
                 evaluate=partial(_validate, import_module(self._package), trainer, loader),
-                step=ValidationStep(lambda: next(iter(loader)), partial(_run_step, trainer)),
-                training_data=trainer.train_dataloader,
+                step=ValidationStep(partial(_read_first_batch, loader), partial(_run_step, trainer)),
+                training_data=trainer.train_dataloader
+                if _has_examples(trainer.train_dataloader, examples)
+                else examples,
                 validation_data=loader,
                 length=trainer.estimated_stepping_batches,
                 varying=frozenset(name for name, _ in self._changed),
@@ -87,6 +90,23 @@ class _Hooks:
             self._exchange.count_step()
 
 
+def _has_examples(loader: Any, num_examples: int) -> bool:
+    """Return whether a loader's items may be the examples, which they are not if the script counts more.
+
+    An item may be a whole series, from which the model cuts windows for training and others for validation.
+    """
+    try:
+        return count_examples(loader, "training") >= num_examples
+    except UsageError:
+        return True
+
+
+def _read_first_batch(loaders: Any) -> Any:
+    """Return the first batch of a loader, or of the first of several."""
+    first = next(iter(loaders.values() if isinstance(loaders, Mapping) else loaders))
+    return next(iter(first)) if hasattr(first, "batch_sampler") else first
+
+
 def _run_step(trainer: Any, batch: Any) -> None:
     """Run the module's ``validation_step`` on a batch, until it logs its first metric."""
 
@@ -95,7 +115,8 @@ def _run_step(trainer: Any, batch: Any) -> None:
 
     module = trainer.lightning_module
     batch = trainer.strategy.batch_to_device(trainer.precision_plugin.convert_input(batch))
-    arguments = (batch, 0) if len(inspect.signature(module.validation_step).parameters) > 1 else (batch,)
+    parameters = inspect.signature(module.validation_step).parameters
+    arguments = (batch, 0, 0)[: len(parameters) if "dataloader_idx" in parameters else min(len(parameters), 2)]
 
     module.log = stop
     module.log_dict = stop

@@ -99,5 +99,6 @@ def describe_overlap(name: str, description: Description) -> str | None:
         return None
     return (
         f"At least {num_copies:,} validation examples of {name} are also training examples, so the metrics in "
-        "blocks are too good; keep them out of the training data."
+        "blocks are too good; keep them out of the training data. If these are whole series of which the model "
+        "holds out a part, give flobc.federate training=NUMBER of windows."
     )
