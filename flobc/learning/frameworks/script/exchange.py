@@ -317,6 +317,8 @@ class Exchange:
         if not is_of_transformers(module):
             digests |= digest_category_names(module)
             uncompared = "" if self._ranks.is_alone else "the script has several ranks"
+        elif any(type(layer).__module__ == "__main__" for layer in module.modules()):
+            uncompared = "the script adds its own classes to a transformers model"
         if self._runs_seeded_batch(module):
             self._weights.fill_seeded()
             with self._evaluating():
