@@ -362,13 +362,15 @@ def test_only_a_step_with_earlier_moments_has_the_lower_limit(steps, backoff, is
     assert (chain.state.closed is None) == is_refused
 
 
-@pytest.mark.parametrize(("lag", "norm", "length"), [(0, 1000, 1000), (2, 3001, 1000), (1, 10**5, 1999)])
-def test_an_updates_effect_has_its_length_after_discount_and_clip(lag, norm, length):
+@pytest.mark.parametrize(
+    ("lag", "norm", "score", "length"), [(0, 1000, 100_000, 1000), (2, 3001, 33_332, 3001), (1, 10**5, 50_000, 3999)]
+)
+def test_an_updates_effect_has_its_discounted_score_and_its_clipped_length(lag, norm, score, length):
     """JOINT-6: the noise level is a tenth of the usual effect. The other trainers only set the bound of 4,000."""
     chain = start("bap", scoring="joint", majority_ratio_ppm=1).change_core(noise_norm=1000)
     chain.change_trainer(1, last_norm=1000).change_trainer(2, last_norm=1000)
     play(chain, chain.update(0, base=HEIGHT - lag, norm=norm))
-    assert chain.state.core.noise_level == length * PPM // 100
+    assert chain.state.core.noise_level == score * length // 10
 
 
 def test_measurements_may_have_the_extreme_scores_and_no_novelties():
