@@ -136,7 +136,7 @@ def _find_twister_words() -> int:
     if start < 0:
         raise UsageError(
             f"FLoBC cannot give the random generator of torch {torch.version.__version__} a secret state, so others "
-            "could compute a task's noise; install a torch version from 2.7 to 2.13."
+            "could compute a task's noise; install a torch version from 2.7 to 2.16."
         )
     return start
 
