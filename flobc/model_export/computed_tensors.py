@@ -5,10 +5,8 @@ from __future__ import annotations
 from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, UsageError
 from flobc.learning.frameworks.tensor_files import Replacement
-from flobc.learning.task_api.computed_tensors import decode_values, unpack_computed
+from flobc.learning.task_api.computed_tensors import are_values_close, unpack_computed
 from flobc.learning.task_api.task import Task, compute_tensor_digest
-from flobc.learning.task_api.tolerance import are_close
-from flobc.protocol.genesis import STORED_DTYPES
 
 
 def list_replacements(reader: ChainReader, task: Task) -> list[Replacement]:
@@ -43,8 +41,7 @@ def list_replacements(reader: ChainReader, task: Task) -> list[Replacement]:
             raise DataError(f"The frozen tensor {tensor.name} in {reader.name} is damaged; choose another copy.")
 
         own = built[tensor.name]
-        dtype = STORED_DTYPES[tensor.dtype]
-        if not are_close(decode_values(values, dtype), decode_values(own.values, dtype), dtype=dtype):
+        if not are_values_close(tensor, values, own.values):
             raise UsageError(
                 f"The frozen tensor {tensor.name} of {task.name} has other values here than on the chain; use the "
                 "weights with which the chain was created."

@@ -13,9 +13,9 @@ from collections.abc import Iterator
 import numpy as np
 import numpy.typing as npt
 
-from flobc.learning.task_api.task import ModelInfo, Vector
+from flobc.learning.task_api.task import ModelInfo, Vector, compute_tensor_digest
 from flobc.learning.task_api.tolerance import are_close
-from flobc.protocol.genesis import ModelSpec, TensorSpec, count_stored_bytes
+from flobc.protocol.genesis import STORED_DTYPES, ModelSpec, TensorSpec, count_stored_bytes
 
 _SKETCH_SIZE = 128
 """With 512 bytes for each tensor, the genesis of a model with a thousand still fits into a proposal."""
@@ -55,6 +55,12 @@ def decode_values(data: bytes, dtype: str) -> npt.NDArray[np.floating]:
     return np.frombuffer(data, np.dtype(dtype).newbyteorder("<"))
 
 
+def are_values_close(tensor: TensorSpec, received: bytes, built: bytes) -> bool:
+    """Return whether two versions of a stored tensor's little-endian elements differ only by rounding."""
+    dtype = STORED_DTYPES[tensor.dtype]
+    return are_close(decode_values(received, dtype), decode_values(built, dtype), dtype=dtype)
+
+
 def pack_computed(info: ModelInfo) -> Vector | None:
     """Return the bytes of a model's computed tensors as the vector that a chain stores, or None if it has none."""
     parts = [tensor.values + bytes(-len(tensor.values) % 4) for tensor in info.tensors if tensor.values]
@@ -69,3 +75,20 @@ def unpack_computed(model: ModelSpec, vector: Vector) -> Iterator[tuple[TensorSp
         size_bytes = count_stored_bytes(tensor)
         yield tensor, bytes(data[start : start + size_bytes])
         start += size_bytes + -size_bytes % 4
+
+
+def find_false_tensor(model: ModelSpec, vector: Vector, info: ModelInfo) -> str | None:
+    """Return the name of a tensor in a chain's stored vector that lacks its digest or is not a party's own, or None.
+
+    The maker of a genesis can list an honest sketch beside the digest of any tensor, and only the values show that.
+    """
+    built = {tensor.name: tensor.values for tensor in info.tensors if tensor.values}
+    own_digests = {tensor.name: tensor.digest for tensor in info.tensors}
+    for tensor, values in unpack_computed(model, vector):
+        if compute_tensor_digest(tensor.dtype, tensor.shape, values) != tensor.digest:
+            return tensor.name
+
+        is_equal = own_digests.get(tensor.name) == tensor.digest
+        if not (is_equal or (tensor.name in built and are_values_close(tensor, values, built[tensor.name]))):
+            return tensor.name
+    return None

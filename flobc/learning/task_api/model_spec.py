@@ -41,21 +41,37 @@ def find_difference(local: ModelSpec, agreed: ModelSpec) -> tuple[TensorSpec | N
 
     An entry is None if that model has fewer. Constants are left out, and computed tensors need only be close.
     """
-    local_sketches = {tensor.name: tensor.sketch for tensor in local.computed}
-    agreed_sketches = {tensor.name: tensor.sketch for tensor in agreed.computed}
+    local_computed = {tensor.name: tensor for tensor in local.computed}
+    agreed_computed = {tensor.name: tensor for tensor in agreed.computed}
 
     def is_alike(own: TensorSpec, other: TensorSpec) -> bool:
-        if own.name != other.name or own.name not in local_sketches or own.name not in agreed_sketches:
+        if own.name != other.name or own.name not in local_computed or own.name not in agreed_computed:
             return own == other
+
+        built, listed = local_computed[own.name], agreed_computed[own.name]
+        if built.is_stored != listed.is_stored:  # only the stored values tie a digest to its sketch
+            return False
+
         # The sketch of a quantised weight covers its scales, so it counts even if the digests are equal. One of the
         # scales is a text, whose length varies.
-        has_same_form = replace(own, digest=other.digest) == other or not local_sketches[own.name]
-        return has_same_form and are_sketches_close(agreed_sketches[own.name], local_sketches[own.name], own.dtype)
+        has_same_form = replace(own, digest=other.digest) == other or not built.sketch
+        return has_same_form and are_sketches_close(listed.sketch, built.sketch, own.dtype)
 
     for own, other in zip_longest(list_without_constants(local), list_without_constants(agreed)):
         if not (own and other and is_alike(own, other)):
             return own, other
     return None
+
+
+def list_unconfirmed(info: ModelInfo, agreed: ModelSpec) -> list[str]:
+    """Return the computed tensors whose digests a party cannot confirm: it has other bytes, and the chain has none."""
+    own_digests = {tensor.name: tensor.digest for tensor in info.tensors}
+    unstored_names = {tensor.name for tensor in agreed.computed if not tensor.is_stored}
+    return [
+        tensor.name
+        for tensor in agreed.tensors
+        if tensor.name in unstored_names and own_digests.get(tensor.name) != tensor.digest
+    ]
 
 
 def is_same_model(local: ModelSpec, earlier: ModelSpec) -> bool:

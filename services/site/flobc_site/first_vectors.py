@@ -2,6 +2,7 @@
 
 The site's check before its consent saw only a sketch of the first model. So the whole model is compared here, because
 chosen weights can ask about single patients, through a validator's losses as well as through a trainer's updates.
+The computed tensors are compared too, because the chain would certify chosen ones.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ def obtain_first_vectors(inputs: Path, data: Path, source: Source, store: Path |
         store: The folder of the models of the site's validator, which gets the vectors; None without a validator.
 
     Raises:
-        DataError: If no validator sends a vector, or the first model is not what the proposal has announced.
+        DataError: If no validator sends a vector, or one is not what the proposal has announced.
     """
     job = Job(inputs, data)
     with closing_task(job.task):
@@ -56,6 +57,8 @@ def obtain_first_vectors(inputs: Path, data: Path, source: Source, store: Path |
                 vector = _fetch(source, digest)
             if digest == source.genesis.initial_model:
                 job.require_announced(vector)
+            else:
+                job.require_computed(vector)
             if store is not None:
                 store.mkdir(exist_ok=True)
                 FileModels(store).put(digest, vector)

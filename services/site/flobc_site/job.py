@@ -31,9 +31,15 @@ from flobc.learning.frameworks.pytorch.device import set_device
 from flobc.learning.privacy.dp_sgd import require_gradients
 from flobc.learning.task_api.calls import assign_node, closing_task, is_stateful
 from flobc.learning.task_api.capabilities import DataDependentTask, PartitionedTask, ProcessTask, has_capability
-from flobc.learning.task_api.computed_tensors import are_sketches_close, compute_sketch, pack_computed
+from flobc.learning.task_api.computed_tensors import (
+    are_sketches_close,
+    compute_sketch,
+    find_false_tensor,
+    pack_computed,
+)
 from flobc.learning.task_api.model_constants import list_doubts, list_model_constants
 from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.learning.task_api.model_spec import list_unconfirmed
 from flobc.learning.task_api.split_overlap import describe_overlap
 from flobc.learning.task_api.task import Splits, Task, Vector
 from flobc.learning.task_api.train_settings import decode_train_settings
@@ -234,6 +240,7 @@ class Job:
         with self._examining("training"):
             self._rehearse(task)
         with self._examining("model"):
+            self._check_computed()
             first_model = self._first_model
             if self.plan.trains and not self._is_built_alike():
                 self._warn(
@@ -287,6 +294,21 @@ class Job:
             self._warn("training", warning)
         source = find_source(self.find_data(TRAIN), self._proposal.seed)
         rehearse_export(task, self._genesis.task, self._genesis.model, source)
+
+    def _check_computed(self) -> None:
+        """Compare the computed tensors that came with the proposal, and note those that no site can compare."""
+        if self._proposal.computed_tensors:
+            vector = self._read_given(self._genesis.computed_tensors)
+            if vector is None:
+                raise DataError("The proposal's frozen tensors are not those that its genesis names; ask the proposer.")
+            self.require_computed(vector)
+
+        if names := list_unconfirmed(self.task.model_info(), self._genesis.model):
+            sentence = (
+                f"The digests of some frozen tensors, such as {names[0]}, are unconfirmed: this site computes other "
+                "bytes, and the chain stores none. Do not take these tensors from another party's folder."
+            )
+            self._findings.append(Finding(topic="model", level="note", sentence=sentence[:MAX_SENTENCE]))
 
     def _try_training_step(self, first_model: Vector) -> int:
         """Train on one batch, and return the number of examples that the task reports for this step."""
@@ -417,6 +439,18 @@ class Job:
             raise DataError(
                 "The study's first model is not the one that its task builds, although the proposal said so. Chosen "
                 "weights can ask about single patients, so this site does not take part; ask the proposer."
+            )
+
+    def require_computed(self, vector: Vector) -> None:
+        """Check the vector with the study's computed tensors, whose digests the chain will certify (STUDY-34).
+
+        Raises:
+            DataError: If a tensor in it lacks its digest, or is not close to the task's own.
+        """
+        if name := find_false_tensor(self._genesis.model, vector, self.task.model_info()):
+            raise DataError(
+                f"The study's frozen tensor {name} is not the one that its task computes. The chain would certify it, "
+                "so this site does not take part; ask the proposer."
             )
 
     def _plan_training_alone(self) -> Alone:

@@ -222,9 +222,11 @@ class Supervisor:
         return Launch(get_node(self._work, role), role, f"flobc_{role}", environment)
 
     def _has_all_first_vectors(self) -> bool:
-        """Return whether the input has the study's first vectors, and the site's check has seen the whole model."""
+        """Return whether the input has the study's first vectors, and the site's check has seen all their values."""
         proposal = self._study.proposed.proposal
-        is_checked = proposal.start is not None or bool(proposal.first_model)
+        has_model = proposal.start is not None or bool(proposal.first_model)
+        has_computed = bool(proposal.computed_tensors) or not proposal.genesis.computed_tensors
+        is_checked = has_model and has_computed
         return is_checked and all(map(FileModels(self._inputs / MODELS).has, self._study.genesis.first_vectors))
 
     def _obtain_first_vectors(self) -> None:

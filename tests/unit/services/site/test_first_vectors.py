@@ -11,10 +11,13 @@ from flobc.adapters.filesystem.stores import encode_model
 from flobc.errors import DataError
 from flobc.learning.task_api.computed_tensors import compute_sketch
 from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.learning.task_api.task import TensorInfo, compute_tensor_digest
+from flobc.learning.tasks.synthetic import TrivialTask
 from flobc.studies.site.directory import SiteDirectory, name_given_vector
 from flobc.studies.site.job_folder import MODELS, JobPlan, write_job_input
 from flobc.studies.site.proposal_disclosure import Sample
 from flobc.studies.site.proposing import Terms, build_proposal
+from flobc_site.first_vectors import Source, obtain_first_vectors
 from flobc_site.job import Job
 from tests.support.studies import FEDERATION
 
@@ -22,6 +25,7 @@ PLAN = JobPlan(trains=True, is_external=False, min_patients=5, has_validation=Fa
 SMALL = "synthetic:examples=400,features=2,classes=2"
 LARGE = "synthetic:parameters=300000"
 """No proposal has room for it."""
+TABLE = np.sin(np.arange(1000, dtype="<f4"))
 
 
 def propose(task, change):
@@ -110,3 +114,63 @@ def test_invalid_link_in_place_of_a_given_model_copies_no_secret(open_job, tmp_p
 
     open_job(proposal, [given])
     assert not any((tmp_path / "input" / MODELS).iterdir())
+
+
+@pytest.fixture
+def propose_table(monkeypatch):
+    """Return a function that proposes a task with a computed table. Afterwards, the task computes ``TABLE``."""
+    describe = TrivialTask.model_info
+    monkeypatch.setattr("flobc_site.job.rehearse_export", lambda *_: None)  # this task cannot write the table
+
+    def compute(table, is_stored):
+        digest = compute_tensor_digest("float32", table.shape, table.tobytes())
+        values = table.tobytes() if is_stored else b""
+        tensor = TensorInfo("table", table.shape, "float32", "frozen", digest, compute_sketch(TABLE), values)
+        monkeypatch.setattr(
+            TrivialTask, "model_info", lambda task: replace(describe(task), tensors=(*describe(task).tensors, tensor))
+        )
+
+    def propose_table(change, *, is_stored=True, is_stored_here=True):
+        compute(change(TABLE.copy()), is_stored)
+        terms = Terms("risk", "Risk", "patients", 0)
+        proposal = build_proposal(FEDERATION.newest, terms, "synthetic:parameters=100", {}, Sample(None))
+        compute(TABLE, is_stored_here)
+        return proposal
+
+    return propose_table
+
+
+def test_a_table_from_another_processor_is_not_reported(open_job, propose_table):
+    check = open_job(propose_table(round_otherwise)).check()
+    assert check.error is None
+    assert "model" not in [finding.topic for finding in check.findings]
+
+
+@pytest.mark.parametrize("is_stored", [True, False])
+def test_invalid_chosen_table_beside_an_honest_sketch(open_job, propose_table, is_stored):
+    error = open_job(propose_table(np.flip, is_stored=is_stored)).check().error
+    assert "frozen tensor table" in error.sentence
+
+
+def test_invalid_digest_of_another_table_than_the_stored_one(open_job, propose_table):
+    chosen = propose_table(np.flip).genesis.model
+    proposal = propose_table(round_otherwise)
+    error = open_job(replace(proposal, genesis=replace(proposal.genesis, model=chosen))).check().error
+    assert "frozen tensor table" in error.sentence
+
+
+def test_invalid_chosen_table_that_arrives_after_the_consent(open_job, propose_table, tmp_path):
+    proposal = propose_table(np.flip)
+    given = tmp_path / name_given_vector(proposal.genesis.computed_tensors)
+    given.write_bytes(proposal.computed_tensors)
+    open_job(replace(proposal, computed_tensors=b""), [given])
+
+    with pytest.raises(DataError, match="frozen tensor table"):
+        obtain_first_vectors(tmp_path / "input", tmp_path / "data", Source((), None, proposal.genesis), None)
+
+
+def test_the_digest_of_a_table_that_no_chain_stores_is_said_to_be_unconfirmed(open_job, propose_table):
+    check = open_job(propose_table(round_otherwise, is_stored=False, is_stored_here=False)).check()
+    (note,) = (finding for finding in check.findings if finding.topic == "model")
+    assert note.level == "note"
+    assert "such as table, are unconfirmed" in note.sentence
