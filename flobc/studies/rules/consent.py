@@ -94,6 +94,7 @@ class Participation:
         measures_model: Whether the site reports the metrics of a model without training it in this study.
         slot_taken_s: When the consent took a slot, in seconds since 1970, or None.
         slot_freed_s: When the study gave it back, or None.
+        accepts_other_model: Whether the steward consented after the warning that the task builds another first model.
     """
 
     study: Digest
@@ -120,6 +121,7 @@ class Participation:
     measures_model: bool = False
     slot_taken_s: U64 | None = None
     slot_freed_s: U64 | None = None
+    accepts_other_model: bool = False
 
     @property
     def idle_s(self) -> int:
@@ -1067,6 +1069,7 @@ def _build_participation(site: Site, state: SiteState, board: Board, study: Prop
         data=check.data,
         cohort=describe_cohort(check),
         exposure=find_exposure(state, board, study, check.data),
+        accepts_other_model=any(finding.topic == "model" for finding in check.doubts),
     )
 
 

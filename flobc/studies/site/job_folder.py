@@ -50,6 +50,7 @@ class JobPlan(BaseModel):
         has_validation: Whether the data set has separate data for a validator.
         environment: Variables for the study's code.
         variables: Further ones for the trainer and for the validator, by role.
+        accepts_other_model: Whether the steward consented after the warning that the task builds another first model.
     """
 
     trains: bool
@@ -58,6 +59,7 @@ class JobPlan(BaseModel):
     has_validation: bool
     environment: dict[str, str]
     variables: dict[str, dict[str, str]] = {}
+    accepts_other_model: bool = False
 
     def choose_hardware(self, role: str) -> dict[str, str]:
         """Return the variables with the device and the launcher of a role."""

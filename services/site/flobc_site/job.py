@@ -431,9 +431,10 @@ class Job:
         """Check a first model of shape (D,) of which the check before the consent saw only a sketch (STUDY-34).
 
         Raises:
-            DataError: If it is not the task's own, although its sketch was. No steward has been warned then.
+            DataError: If it is not the task's own, and no steward has accepted that.
         """
-        if not self.plan.trains or self._proposal.start is not None or not self._is_built_alike():
+        # Comparing the sketch again would not tell whether the check has warned: it may have run on another processor.
+        if not self.plan.trains or self._proposal.start is not None or self.plan.accepts_other_model:
             return
         if not is_same_first_model(first_model, self._built_model, self._genesis.model):
             raise DataError(

@@ -371,6 +371,7 @@ class StudyNodes:
             run.study, state.federation, self._keys, self._kafka, policy.environment, participation.data
         )
         plan = plan_job(policy, state, proposed, participation.exposure)
+        plan = plan.model_copy(update={"accepts_other_model": participation.accepts_other_model})
         write_job_input(run.folder.input, proposed.proposal, plan, self._directory.list_models())
 
         address = run.study.validator_addresses.get(proposed.version.get_card(state.key).name)

@@ -78,6 +78,11 @@ def test_chosen_weights_are_reported_and_left_to_the_steward(open_job, task, cha
     proposal, first_model = propose(task, change)
     job = open_job(proposal)
     assert "model" in list_topics(job)
+
+    # The check that the steward saw may have run on another processor, and passed.
+    with pytest.raises(DataError, match="not the one that its task builds"):
+        job.require_announced(first_model)
+    job.plan = PLAN.model_copy(update={"accepts_other_model": True})
     job.require_announced(first_model)
 
 

@@ -19,6 +19,7 @@ from flobc.studies.rules.checks import Finding
 from flobc.studies.rules.consent import SERVE_S
 from flobc.studies.site.directory import SiteDirectory
 from flobc.studies.site.doctor_checks import examine_site
+from flobc.studies.site.job_folder import JOB_PLAN, JobPlan
 from flobc.studies.site.requests import Approve, CheckAgain, Decline, RestoreAccount, StartNow, encode_request
 from flobc.studies.site.study_folder import KEPT_UPDATES, PROGRESS, RESULT, StudyFolder
 from flobc.study_proof.federation import build_next_version
@@ -513,6 +514,19 @@ def test_an_approval_does_not_cover_a_warning_that_comes_after_it(asking):
     assert (site.get_view().waits_for, site.get_view().check.findings[0].sentence) == ("steward", "Old.")
     site.ask(Approve(digest))
     assert site.get_answer() == "consented"
+
+
+@pytest.mark.parametrize("level", ["warning", "note"])
+def test_the_supervisor_learns_whether_the_steward_was_warned_of_the_first_model(asking, level):
+    """STUDY-34."""
+    south = asking["south"]
+    south.runner.check = PASSED.model_copy(update={"findings": (Finding(topic="model", level=level, sentence="Odd."),)})
+    digest = asking.propose()
+    for site in asking.values():
+        site.ask(Approve(digest))
+
+    plan = JobPlan.model_validate_json((StudyFolder(south.root / "studies" / "relapse").input / JOB_PLAN).read_bytes())
+    assert plan.accepts_other_model == (level == "warning")
 
 
 def read_records(sites):
