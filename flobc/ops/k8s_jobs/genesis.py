@@ -91,7 +91,7 @@ def publish_genesis(options: Sequence[str]) -> None:
         options: As for ``prepare_genesis``.
 
     Raises:
-        FlobcError: If the values are refused, or Kubernetes fails.
+        FlobcError: If the values are refused, the volume belongs to another chain, or Kubernetes fails.
     """
     client = open_namespace(_read_labels())
     if client.find("configmaps", os.environ["CHAIN"]) is not None:
@@ -99,12 +99,24 @@ def publish_genesis(options: Sequence[str]) -> None:
         return
 
     _require_provided(client)
+    models = Path(os.environ["MODELS"])
     with tempfile.TemporaryDirectory() as folder:
         chain = _create(client, options, read_release_values(), Path(folder))
-        _hand_over(chain.genesis, Path(folder, "chain", "initial"), Path(os.environ["MODELS"]))
+        _require_no_other_chain(models.parent, chain.entries["genesis"])
+        _hand_over(chain.genesis, Path(folder, "chain", "initial"), models)
         if chain.operator is not None:
             ensure_invitation(client, chain.genesis, chain.operator, Path(folder))
     client.create("configmaps", os.environ["CHAIN"], chain.entries, chain.annotations, texts=chain.division_settings)
+
+
+def _require_no_other_chain(volume: Path, genesis: bytes) -> None:
+    """Refuse a volume on which the validator would not start. Deleting it later would delete the only first model."""
+    stored = volume / "genesis"
+    if stored.exists() and stored.read_bytes() != genesis:
+        raise UsageError(
+            f"The first validator's volume belongs to another chain; restore its ConfigMap {os.environ['CHAIN']}, or "
+            "delete this Job and the volume claims of the earlier release, and install again."
+        )
 
 
 def _hand_over(genesis: Genesis, source: Path, target: Path) -> None:

@@ -250,6 +250,15 @@ def test_the_first_model_waits_on_the_claim_that_the_first_validator_will_mount(
     assert {"name": "validator", "persistentVolumeClaim": {"claimName": claim["metadata"]["name"]}} in volumes
 
 
+def test_invalid_new_chain_on_the_volume_of_another(api: Api) -> None:
+    Path(api.volume.name, "genesis").write_bytes(b"an earlier chain")
+    refused = publish(api)
+    assert refused.returncode == 2
+    assert "volume belongs to another chain" in refused.stderr
+    assert not any("/configmaps/" in path for path in api.objects)
+    assert not Path(api.volume.name, "models").exists()
+
+
 def test_a_pod_of_several_trainers_has_a_key_for_each(tmp_path: Path) -> None:
     mount(tmp_path / "chain", {"genesis": b"a chain"})
     mount(tmp_path / "keys", {"trainer-6": b"a founder"})
