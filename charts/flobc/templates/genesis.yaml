@@ -93,7 +93,7 @@ spec:
             {{- end }}
             {{- if $publishes }}
             - {name: MODELS, value: /validator/models}
-            {{- else }}
+            {{- else if gt (len $jobs) 1 }}
             - {name: CLAIM, value: {{ toJson $claim | quote }}}
             {{- end }}
             - {name: VALUES, value: {{ include "flobc.jobValues" . | quote }}}

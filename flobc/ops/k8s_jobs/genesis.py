@@ -58,7 +58,7 @@ _MAX_ENTRIES_BYTES = 2**20 - 2**10
 
 
 def prepare_genesis(options: Sequence[str]) -> None:
-    """Store the keys and the first validator's claim for a new chain, or check that an existing one can continue.
+    """Store the keys for a new chain, or check that an existing one can continue. Then create the claim CLAIM, if any.
 
     Args:
         options: The options of ``flobc ops genesis``, except those for trainers and data.
@@ -71,17 +71,19 @@ def prepare_genesis(options: Sequence[str]) -> None:
     chain = client.find("configmaps", os.environ["CHAIN"])
     if chain is not None:
         _check_upgrade(client, chain, values)
-        return
-    if "GENERATION" in os.environ:
+    elif "GENERATION" in os.environ:
         raise UsageError(
             f"genesis.generation is {os.environ['GENERATION']}, but there is no ConfigMap {os.environ['CHAIN']}; let "
             "flobc ops continue-chain --release store it, or restore the value."
         )
+    else:
+        _require_provided(client)
+        with tempfile.TemporaryDirectory() as folder:
+            _create(client, options, values, Path(folder))
 
-    _require_provided(client)
-    with tempfile.TemporaryDirectory() as folder:
-        _create(client, options, values, Path(folder))
-    client.ensure_claim(json.loads(os.environ["CLAIM"]))
+    # Tools that only render run the second Job even if the chain exists, and it cannot start without the claim.
+    if "CLAIM" in os.environ:
+        client.ensure_claim(json.loads(os.environ["CLAIM"]))
 
 
 def publish_genesis(options: Sequence[str]) -> None:

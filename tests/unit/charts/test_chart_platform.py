@@ -407,3 +407,25 @@ def test_the_job_with_the_first_validator_s_volume_goes_to_that_pod_s_machine() 
     labels = {"statefulset.kubernetes.io/pod-name": "r1-flobc-validator-0"}
     assert term == {"labelSelector": {"matchLabels": labels}, "topologyKey": "kubernetes.io/hostname"}
     assert labels.items() <= template["metadata"]["labels"].items()
+
+
+def test_a_release_can_keep_its_chain_without_the_job_on_the_first_validator_s_machine() -> None:
+    """These are the values of docs/operate/kubernetes.md."""
+    values = {
+        "genesis": {
+            "create": False,
+            "existingConfigMap": "r1-flobc-chain",
+            "invitation": {"existingSecret": "r1-flobc-invitation"},
+        },
+        "validators": {"existingKeysSecret": "r1-flobc-validator-keys"},
+        "trainers": {"existingKeysSecret": "r1-flobc-trainer-keys"},
+        "data": {"shards": 6},
+    }
+    before, after = render({}), render(values)
+    assert "r1-flobc-first-model" not in [item["metadata"]["name"] for item in after]
+
+    for name in ("r1-flobc-validator", "r1-flobc-trainer"):
+        old, new = (find(items, "StatefulSet", name)["spec"] for items in (before, after))
+        for immutable in ("selector", "serviceName", "volumeClaimTemplates"):
+            assert old[immutable] == new[immutable]
+        assert list_needs(find(before, "StatefulSet", name)) == list_needs(find(after, "StatefulSet", name))

@@ -134,6 +134,9 @@ def test_an_existing_chain_is_left_unchanged(published: Api) -> None:
     other = run_genesis_job(published, VALUES | {"genesis": {"admission": "open"}})
     assert other.returncode == 2
     assert 'genesis.admission is "open", but the chain in ConfigMap r1-flobc-chain has "invite"' in other.stderr
+
+    claim = published.objects.pop("/api/v1/namespaces/prod/persistentvolumeclaims/data-r1-flobc-validator-0", None)
+    assert claim is not None, "after a restore without volumes, the Job first-model would wait forever"
     assert published.objects == before
 
 
