@@ -185,6 +185,10 @@ def build_table(chains: Sequence[Deployment]) -> list[str]:
 LARGE = """
 ## Large models
 
+Frozen tensors that a model's code computes, such as a table of positions, are stored beside the first model. They
+have at most 128 MiB. Add their size to the genesis Job's /tmp, to a validator's disk and to Redis's memory, and four
+times to the Job's memory. The chart's check and `flobc ops build-image` count them.
+
 A chain trains at most **{limit:,} weights**, which are {limit_gib} GiB in float32. A larger model is refused before its
 chain is made. Frozen weights do not count, so use an adapter such as LoRA.
 

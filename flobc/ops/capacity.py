@@ -114,6 +114,7 @@ class Capacity:
             chosen_params=params,
             trainers_per_process=self.trainers_per_pod,
             kept_update_rounds=self.kept_update_rounds,
+            computed_bytes=4 * model.stored_size,  # a coordinate has 4 bytes
         )
 
         shortages = []

@@ -61,6 +61,7 @@ class Deployment:
         task_bytes: Its further memory for the task's libraries and data. The default suits torch.
         trainers_per_process: How many trainers share a model and a disk.
         kept_update_rounds: For how many rounds Kafka keeps updates that no block can use any more.
+        computed_bytes: The size of the computed frozen tensors that the chain stores beside its first model.
     """
 
     parameters: int
@@ -76,6 +77,7 @@ class Deployment:
     task_bytes: int = 560 * MIB
     trainers_per_process: int = 1
     kept_update_rounds: int = 0
+    computed_bytes: int = 0
 
     @property
     def late_rounds(self) -> int:
@@ -188,7 +190,7 @@ def compute_redis_memory(chain: Deployment) -> float:
     """
     entry_bytes = compute_block_bytes(chain) + compute_state_bytes(chain) + ENTRY_BYTES
     models_bytes = 5 * chain.model_bytes + 2 * chain.served_state_bytes + 2 * chain.interval * chain.step_bytes
-    return chain.max_blocks * entry_bytes + models_bytes
+    return chain.max_blocks * entry_bytes + models_bytes + chain.computed_bytes
 
 
 def compute_redis_disk(chain: Deployment) -> float:
@@ -198,7 +200,7 @@ def compute_redis_disk(chain: Deployment) -> float:
 
 def compute_full_redis_memory(chain: Deployment) -> float:
     """The least memory with which Redis continues: the first and the newest model, the next one, and two steps."""
-    return 3 * chain.model_bytes + 2 * chain.step_bytes
+    return 3 * chain.model_bytes + 2 * chain.step_bytes + chain.computed_bytes
 
 
 def compute_validator_disk(chain: Deployment) -> float:
@@ -215,7 +217,8 @@ def compute_validator_disk(chain: Deployment) -> float:
     updates = (chain.late_rounds + 1 + max(LINGERING_ROUNDS, journal_rounds)) * chain.updates_per_round
     models = chain.late_rounds + 4 + bool(journal_rounds)  # earlier bases stay only if updates are scored alone
     steps = max(FEWEST_STEPS, chain.steps_per_model, journal_rounds) + 1
-    return updates * chain.update_bytes + steps * chain.step_bytes + models * chain.model_bytes + 3 * chain.state_bytes
+    models_bytes = models * chain.model_bytes + chain.computed_bytes
+    return updates * chain.update_bytes + steps * chain.step_bytes + models_bytes + 3 * chain.state_bytes
 
 
 def compute_trainer_disk(chain: Deployment) -> float:
@@ -263,9 +266,11 @@ def compute_ledger_memory(chain: Deployment) -> float:
 
 def compute_genesis_tmp(chain: Deployment) -> float:
     """The genesis Job's /tmp: the first model, and 2 MiB for the genesis, the common examples and the keys."""
-    return chain.model_bytes + 2 * MIB
+    return chain.model_bytes + chain.computed_bytes + 2 * MIB
 
 
 def compute_genesis_memory(chain: Deployment) -> float:
     """The genesis Job's memory: 880 MiB with torch, the task's module, the first model as a vector, and its /tmp."""
-    return 2 * chain.process_bytes + chain.task_bytes + 2 * chain.model_bytes + compute_genesis_tmp(chain)
+    # Computed tensors are in the module, in its description, and in their vector.
+    vectors_bytes = 2 * chain.model_bytes + 3 * chain.computed_bytes
+    return 2 * chain.process_bytes + chain.task_bytes + vectors_bytes + compute_genesis_tmp(chain)

@@ -48,6 +48,7 @@ class Measurement:
         tmp_bytes: The size of the temporary folder at the end.
         training_s: How long one round of training took.
         codec: The task's default for ``--codec``.
+        computed_bytes: The size of the computed frozen tensors that a chain stores.
     """
 
     code: str
@@ -59,6 +60,7 @@ class Measurement:
     tmp_bytes: int
     training_s: float
     codec: CodecName = AUTO
+    computed_bytes: int = 0
 
 
 def measure_task(name: str, data: Path | None) -> Measurement:
@@ -85,6 +87,7 @@ def measure_task(name: str, data: Path | None) -> Measurement:
         codec=settings.params.codec,
         parameters=genesis.model.size,
         frozen=genesis.model.count("frozen"),
+        computed_bytes=4 * genesis.model.stored_size,  # a coordinate has 4 bytes
         services_bytes=services_bytes,
         genesis_bytes=genesis_bytes,
         training_bytes=_measure_peak(task),

@@ -51,11 +51,13 @@ def build_values(task: str, image: str, measured: Measurement, trainers: int) ->
     steps_bytes = 2 * choose_interval(model_bytes // max(step_bytes, 1)) * step_bytes
 
     tmp_size = show_quantity(max(2 * measured.tmp_bytes, GIB))
-    # The genesis Job's /tmp is memory, and holds the first model.
-    genesis_tmp_bytes = max(2 * (measured.tmp_bytes + model_bytes), 256 * MIB)
+    # The genesis Job's /tmp is memory, and holds the first vectors.
+    computed_bytes = measured.computed_bytes
+    first_vectors_bytes = model_bytes + computed_bytes
+    genesis_tmp_bytes = max(2 * (measured.tmp_bytes + first_vectors_bytes), 256 * MIB)
 
     # The Job and a validator are two processes each, of which only one loads the task.
-    genesis_bytes = measured.services_bytes + measured.genesis_bytes + measured.tmp_bytes + 2 * model_bytes
+    genesis_bytes = measured.services_bytes + measured.genesis_bytes + measured.tmp_bytes + 2 * first_vectors_bytes
     # The trial has measured the processes and the task, so the formulas add only what the model needs.
     chain = Deployment(
         measured.parameters,
@@ -68,7 +70,8 @@ def build_values(task: str, image: str, measured: Measurement, trainers: int) ->
     )
     # A validator trains too (JOINT-3).
     validator_bytes = measured.services_bytes + measured.training_bytes + compute_validator_memory(chain)
-    redis_bytes = max(4 * (_BLOCKS_BYTES + _STORED_MODELS * model_bytes + steps_bytes), GIB)
+    validator_disk_bytes = 11 * model_bytes + computed_bytes + 3 * trainers * update_bytes
+    redis_bytes = max(4 * (_BLOCKS_BYTES + _STORED_MODELS * model_bytes + computed_bytes + steps_bytes), GIB)
 
     return {
         "image": {"references": {"trainer": image, "validator": image}},
@@ -82,7 +85,7 @@ def build_values(task: str, image: str, measured: Measurement, trainers: int) ->
         "validators": {
             "resources": _build_resources(validator_bytes + _RUNNING_BYTES),
             "tmpSize": tmp_size,
-            "storage": show_quantity(max(2 * (11 * model_bytes + 3 * trainers * update_bytes), 2 * GIB)),
+            "storage": show_quantity(max(2 * validator_disk_bytes, 2 * GIB)),
         },
         "ledgers": {"resources": _build_resources(320 * MIB + compute_ledger_memory(chain))},
         "redis": {

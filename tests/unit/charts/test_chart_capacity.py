@@ -15,7 +15,7 @@ from flobc.learning.tasks.synthetic import TrivialTask
 from flobc.ops.capacity import parse_capacity
 from flobc.ops.task_image.values import build_values
 from flobc.preparation.codec_choice import choose_codec
-from flobc.protocol.genesis import ModelSpec, TensorSpec
+from flobc.protocol.genesis import ComputedTensor, ModelSpec, TensorSpec
 from flobc.protocol.params import ChainParams
 from flobc.protocol.sync_schemes import UNBOUNDED_STALENESS
 from tests.support.chart import EXAMPLES, Item, list_genesis_arguments, load_values
@@ -163,3 +163,11 @@ def test_invalid_model_is_refused_before_it_is_computed(
     arguments = [*list_genesis_arguments(values), "--capacity", build_capacity(values)]
     assert main(["ops", "genesis", "--dir", str(tmp_path), *arguments]) == 2
     assert "cannot hold" in capsys.readouterr().err
+
+
+def test_invalid_release_without_room_for_the_computed_tensors() -> None:
+    tensors = (TensorSpec("w", (10,), "float32", "train"), TensorSpec("table", (30_000_000,), "float32", "frozen"))
+    model = ModelSpec(tensors, 10, 65_536, (ComputedTensor("table", b"", is_stored=True),))
+    capacity = parse_capacity(build_capacity({"genesis": {"tmpSize": "64Mi"}}))
+    with pytest.raises(UsageError, match=r"--set genesis\.tmpSize=256Mi"):
+        capacity.require_room(model, choose_codec(PARAMS, 10).params)

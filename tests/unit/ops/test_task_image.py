@@ -151,6 +151,11 @@ def test_the_values_meet_the_formulas_of_the_sizing_page(parameters: int) -> Non
     assert count_bytes(redis["storage"]) >= sizing.compute_redis_disk(chain)
 
 
+def test_the_genesis_job_gets_room_for_the_computed_tensors() -> None:
+    values = build_values("task.py", "image", dataclasses.replace(WITH_TORCH, computed_bytes=128 * MIB), 10)
+    assert count_bytes(values["genesis"]["tmpSize"]) >= 2 * (128 * MIB + 4 * WITH_TORCH.parameters)
+
+
 def test_a_validator_gets_the_memory_for_training() -> None:
     """JOINT-3."""
     values = build_values("task.py", "image", dataclasses.replace(WITH_TORCH, training_bytes=4000 * MIB), 10)
