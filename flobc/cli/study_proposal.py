@@ -324,10 +324,17 @@ def _give_vectors(
             SiteFiles(location.root).submit("proposals", name_given_vector(digest), encode_model(vector))
 
     has_address = any(card.name == overview.name and card.address for card in overview.federation.newest.cards)
-    if location.root is None or not has_address or any(overview.name not in each.trainers for each in proposals):
+    without_site = [each.name for each in proposals if overview.name not in each.trainers]
+    if location.root is None or not has_address:
         console.warn(
             "The first model is too large for a proposal, and no validator gets it from here, so a study begins only "
             "if one builds exactly the same bytes. To be sure, propose it with --dir at a site that validates."
+        )
+    elif without_site:
+        console.warn(
+            f"The first model is too large for a proposal, and {overview.name} has no validator in "
+            f"{', '.join(without_site)} to send it. That study begins only if a validator builds exactly the same "
+            "bytes. If none does, stop it, and propose it on its own at a site that validates in it."
         )
 
 
