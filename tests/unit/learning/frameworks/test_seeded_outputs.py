@@ -158,7 +158,7 @@ def test_names_are_found_in_configurations_and_encoders(keep):
         model.hparams = {"inputs": keep(list(names))}
         return digest_category_names(model)
 
-    assert digest("abc") == digest("abc") != digest("abd")
+    assert digest("abc") == digest("abc") != digest("abx")
 
 
 def test_invalid_order_of_columns(tmp_path, monkeypatch):
