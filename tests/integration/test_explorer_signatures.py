@@ -15,7 +15,7 @@ from playwright.sync_api import Browser, Page, Route, expect
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.encoding import encode
-from flobc.protocol.genesis import get_chain_id
+from flobc.protocol.genesis import ComputedTensor, get_chain_id
 from flobc.protocol.identity import Identity, validate_public_key, verify_signature
 from flobc.protocol.messages import Seal, sign
 from tests.support.browser import open_browser, open_page
@@ -154,6 +154,18 @@ def test_keys_are_those_that_may_be_admitted(viewer: Viewer, browser: Browser) -
     assert actual == [is_admitted(key) for key in keys]
     assert actual[:4] == [True] * 4
     assert not any(actual[-len(mixed) - 2 :])
+
+
+def test_the_validators_are_found_behind_computed_tensors(viewer: Viewer, browser: Browser) -> None:
+    """CHAIN-19."""
+    genesis = Chain().genesis
+    computed = (ComputedTensor("sines", bytes(range(200, 256)), is_stored=True), ComputedTensor("scales", b"", False))
+    genesis = dataclasses.replace(genesis, model=dataclasses.replace(genesis.model, computed=computed))
+
+    read = "async (data) => (await import('/static/chain.js')).readValidators(Uint8Array.from(data))"
+    with open_page(browser, viewer.address) as (page, _):
+        page.goto("/blocks/3")
+        assert page.evaluate(read, list(encode(genesis))) == [key.hex() for key in genesis.validators]
 
 
 def test_a_block_and_an_update_are_verified_by_a_quorum_s_signatures(viewer: Viewer, page: Page) -> None:

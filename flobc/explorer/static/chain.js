@@ -155,6 +155,10 @@ export function readValidators(data) {
     for (let texts = 3; texts > 0; texts--) reader.text(); // type, kind, digest
   }
   reader.move(12);
+  for (let computed = reader.u32(); computed > 0; computed--) {
+    for (let texts = 2; texts > 0; texts--) reader.text(); // name, sketch
+    reader.move(1);
+  }
   reader.digest();
   for (let left = reader.u32(); left > 0; left--) validators.push(reader.digest());
   return validators;
