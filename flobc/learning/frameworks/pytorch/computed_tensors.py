@@ -25,7 +25,7 @@ from flobc.learning.frameworks.pytorch.huggingface_files import (
     is_of_transformers,
 )
 from flobc.learning.frameworks.pytorch.model_factory import compute_digest, has_large_base
-from flobc.learning.frameworks.pytorch.placement import is_distributed
+from flobc.learning.frameworks.pytorch.placement import gather
 from flobc.learning.task_api.computed_tensors import are_sketches_close, compute_sketch, decode_values
 from flobc.learning.task_api.task import ModelInfo
 from flobc.protocol.genesis import MAX_COMPUTED_BYTES, STORED_DTYPES, ComputedTensor, TensorSpec
@@ -50,9 +50,12 @@ def describe_computed(module: nn.Module, info: ModelInfo) -> ModelInfo:
 
 
 def find_computed(module: nn.Module, frozen_names: list[str]) -> dict[str, Computed]:
-    """Return the computed ones of these frozen tensors, by their names in the state dict."""
+    """Return the computed ones of these frozen tensors, by their names in the state dict.
+
+    If the module is sharded, all ranks must call this.
+    """
     state = module.state_dict(keep_vars=True)
-    frozen = {name: state[name] for name in frozen_names if name in state and not is_distributed(state[name])}
+    frozen = {name: state[name] for name in frozen_names if name in state}
     computed = dict(_sketch_changed_base(module, frozen))
 
     read_ids = set(map(id, _list_read(module)))
@@ -60,12 +63,13 @@ def find_computed(module: nn.Module, frozen_names: list[str]) -> dict[str, Compu
     for name, tensor in frozen.items():
         dtype = str(tensor.dtype).removeprefix("torch.")
         is_exact = dtype not in STORED_DTYPES or id(tensor) in read_ids or name.endswith(_STATISTICS)
-        if is_exact or name in computed or tensor.nbytes > room_bytes or not tensor.any():
+        size_bytes = tensor.numel() * tensor.element_size()
+        if is_exact or name in computed or size_bytes > room_bytes or not (whole := gather(tensor)).any():
             continue
 
-        room_bytes -= tensor.nbytes + -tensor.nbytes % 4
-        real = torch.view_as_real(tensor.resolve_conj()) if tensor.is_complex() else tensor
-        values = real.detach().cpu().contiguous().reshape(-1).view(torch.uint8).numpy().tobytes()
+        room_bytes -= size_bytes + -size_bytes % 4
+        real = torch.view_as_real(whole.resolve_conj()) if whole.is_complex() else whole
+        values = real.contiguous().reshape(-1).view(torch.uint8).numpy().tobytes()
         # On the logarithmic scale, a mask's huge numbers do not hide the others.
         numbers = np.nan_to_num(decode_values(values, STORED_DTYPES[dtype]).astype(np.float64))
         computed[name] = Computed(compute_sketch(np.arcsinh(numbers)), values)
@@ -136,4 +140,4 @@ def _read_quantised(weight: Any) -> tuple[Tensor, Any]:
 
 
 def _sketch(weights: Tensor) -> Computed:
-    return Computed(compute_sketch(weights.detach().to("cpu", torch.float32).numpy()))
+    return Computed(compute_sketch(gather(weights).float().numpy()))

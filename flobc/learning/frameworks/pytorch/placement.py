@@ -60,3 +60,11 @@ def validate_single_rank(module: nn.Module) -> None:
             f"The model is distributed over {max(rank_counts)} ranks, but a TorchTask trains in one process; run your "
             "training script as the trainer instead (`flobc docs scripts`)."
         )
+
+
+def gather(tensor: Any) -> Tensor:
+    """Return the whole tensor on the CPU. If it is sharded, all ranks must call this."""
+    part = tensor.detach()
+    # An offloaded shard must first return to the device on which the ranks communicate.
+    whole: Tensor = part.to(part.device_mesh.device_type).full_tensor() if is_distributed(part) else part
+    return whole.cpu()

@@ -9,7 +9,8 @@ from torch import Tensor, nn
 
 from flobc.errors import UsageError
 from flobc.learning.frameworks.pytorch.model_factory import view_as_floats
-from flobc.learning.frameworks.script.weights import gather, sample_values
+from flobc.learning.frameworks.pytorch.placement import gather
+from flobc.learning.frameworks.script.weights import sample_values
 
 _COPY_DISTANCE = 0.5
 """An optimizer's state that is this near to the weights, relative to their norm, is a copy. Moments are near 1."""

@@ -21,7 +21,7 @@ from torch.nn.parameter import is_lazy
 from flobc.errors import UsageError
 from flobc.learning.frameworks.pytorch.computed_tensors import describe_computed
 from flobc.learning.frameworks.pytorch.model_factory import compute_digest, list_embeddings, view_as_floats
-from flobc.learning.frameworks.pytorch.placement import get_local, is_distributed, list_sharded
+from flobc.learning.frameworks.pytorch.placement import gather, get_local, is_distributed, list_sharded
 from flobc.learning.frameworks.script.ranks import Ranks
 from flobc.learning.task_api.model_constants import digest_numbers
 from flobc.learning.task_api.task import ModelInfo, TensorInfo
@@ -63,14 +63,6 @@ def reshard(module: nn.Module) -> None:
     """Drop the whole weights that FSDP2 keeps after a forward pass. It would use them instead of new ones."""
     for layer in list_sharded(module):
         layer.reshard()
-
-
-def gather(tensor: Any) -> Tensor:
-    """Return the whole tensor on the CPU. If it is sharded, all ranks must call this."""
-    part = tensor.detach()
-    # An offloaded shard must first return to the device on which the ranks communicate.
-    whole: Tensor = part.to(part.device_mesh.device_type).full_tensor() if is_distributed(part) else part
-    return whole.cpu()
 
 
 def sample_values(tensor: Any) -> bytes:
