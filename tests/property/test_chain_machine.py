@@ -152,6 +152,10 @@ class AttackedChain(RuleBasedStateMachine):
         for _ in range(3):
             if self.is_open():
                 self.honest_timeouts(set(HONEST))
+        view = self.chain.state.round_view
+        if self.is_open() and 3 * len(set(view.due) & set(view.decided_trainers)) < 2 * len(view.due):
+            return  # too many trainers have spoiled their updates, so the round waits (SYNC-30)
+
         self.finish_scoring(data)
         assert self.chain.state.closed is not None
 
