@@ -53,6 +53,8 @@ _GROUP_WIDTH = 0.6
 """Error bars at one position are spread over this share of the distance to the next position."""
 _MAX_SHIFT = 0.012
 """On a numeric axis, neighbouring error bars are at most this share of the axis apart, so that they stay near it."""
+_MISS_SHARE = 0.24
+"""This share of a panel's height holds the texts of misses, above all values."""
 _LEGEND_INCHES = (1.9, 0.2)
 """The room for one entry of a legend."""
 _PANEL_INCHES = (5.5, 4.2)
@@ -76,7 +78,8 @@ class AxisLabels:
         names: The texts at the ticks, if an axis has no numbers.
         whole_x: Whether x is a count, so that its ticks are whole numbers.
         log_x: Whether the horizontal axis is logarithmic.
-        log_y: Whether the vertical axis is logarithmic.
+        log_y: Whether the vertical axis is logarithmic. It stays linear if a value is not positive.
+        legend: The title of the legend, which says what the lines' names stand for.
     """
 
     title: str
@@ -86,6 +89,7 @@ class AxisLabels:
     whole_x: bool = False
     log_x: bool = False
     log_y: bool = False
+    legend: str = ""
 
 
 @dataclass(frozen=True)
@@ -185,7 +189,11 @@ def draw_lines(labels: AxisLabels, panels: Sequence[Panel], path: Path) -> None:
     names = list(dict.fromkeys(line.name for panel in panels for line in panel.lines))
     width = _PANEL_INCHES[0] * columns
     legend_columns = max(1, int(_PANEL_INCHES[0] / _LEGEND_INCHES[0]))
-    legend_height = _LEGEND_INCHES[1] * math.ceil(len(names) / legend_columns)
+    legend_height = _LEGEND_INCHES[1] * (math.ceil(len(names) / legend_columns) + bool(labels.legend))
+
+    lines = [line for panel in panels for line in panel.lines]
+    if any(y <= 0 for line in lines for y in line.ys):  # a logarithmic axis would leave these points out
+        labels = replace(labels, log_y=False)
 
     with drawing(width, (_PANEL_INCHES[1] + legend_height) * rows) as figure:
         figure.suptitle(labels.title)
@@ -199,8 +207,23 @@ def draw_lines(labels: AxisLabels, panels: Sequence[Panel], path: Path) -> None:
             if any(line.label for line in panel.lines):  # below the panel, where it hides no interval
                 offset = ScaledTranslation(0, -_find_label_inches(labels), figure.dpi_scale_trans)
                 anchor = {"bbox_to_anchor": (0.5, 0), "bbox_transform": axes.transAxes + offset}
-                axes.legend(fontsize=8, loc="upper center", ncols=legend_columns, frameon=False, **anchor)
+                axes.legend(
+                    title=labels.legend, fontsize=8, loc="upper center", ncols=legend_columns, frameon=False, **anchor
+                )
+
+        if any(line.misses for line in lines):
+            _make_room_for_misses(axes_grid.flat[0], has_values=any(line.ys for line in lines))
         _write(figure, path)
+
+
+def _make_room_for_misses(axes: Axes, *, has_values: bool) -> None:
+    """Extend the vertical axis upwards, without ticks, so that the texts of misses cross no interval."""
+    low, high = axes.get_ylim()
+    axes.set_yticks([tick for tick in axes.get_yticks() if has_values and low <= tick <= high])
+
+    scale = axes.yaxis.get_transform()
+    bottom, top = scale.transform([low, high])
+    axes.set_ylim(scale.inverted().transform([bottom, bottom + (top - bottom) / (1 - _MISS_SHARE)]).tolist())
 
 
 def _find_label_inches(labels: AxisLabels) -> float:
@@ -229,7 +252,12 @@ def _draw_panel(axes: Axes, labels: AxisLabels, panel: Panel, names: Sequence[st
     for place, line in enumerate(panel.lines):
         style = _choose_style(line, names.index(line.name))
         if line.bars:
-            _draw_points(axes, _shift(line, labels, positions, place, num_lines), style)
+            offset = (place - (num_lines - 1) / 2) * _find_spacing(labels, positions, num_lines)
+            _draw_points(axes, _shift(line, labels, offset), style)
+        elif len(line.xs) == 1 and len(positions) > 1:  # such as a last model; the curves have error bars there too
+            num_singles = sum(len(other.xs) == 1 for other in panel.lines[: place + 1])
+            offset = num_singles * _find_spacing(labels, (positions[0], positions[-1]), num_lines)
+            _draw_curve(axes, _shift(line, labels, offset), style, None)
         else:
             _draw_curve(axes, line, style, None if has_bands else _choose_bars(len(line.xs), place, num_lines))
 
@@ -261,13 +289,17 @@ def _choose_style(line: Line, index: int) -> dict[str, Any]:
     }
 
 
-def _shift(line: Line, labels: AxisLabels, positions: Sequence[float], place: int, num_lines: int) -> Line:
-    """Return a line moved sideways by its ``place`` among a panel's lines, so that no error bar hides another."""
+def _find_spacing(labels: AxisLabels, positions: Sequence[float], num_lines: int) -> float:
+    """Return the distance between the error bars of neighbouring lines at one of these ``positions``."""
     scaled = [math.log(x) for x in positions if x > 0] if labels.log_x else positions
     distance = _GROUP_WIDTH * min((high - low for low, high in itertools.pairwise(scaled)), default=1) / num_lines
     if not labels.names and len(scaled) > 1:
         distance = min(distance, _MAX_SHIFT * (scaled[-1] - scaled[0]))
-    offset = (place - (num_lines - 1) / 2) * distance
+    return distance
+
+
+def _shift(line: Line, labels: AxisLabels, offset: float) -> Line:
+    """Return a line moved sideways, so that no error bar hides another."""
 
     def move(x: float) -> float:
         return x * math.exp(offset) if labels.log_x else x + offset

@@ -399,6 +399,10 @@ def _check_chart(source: SourceFile, path: str, chart: Chart, part: Part) -> Non
     if chart.kind == "curves":
         sentence = f"must be {' or '.join(CURVE_XS)} for curves, not {chart.x!r}."
         source.require(chart.x in CURVE_XS, f"{path}.x", sentence)
+    elif chart.scale != "linear":
+        is_positive = all((point.at or 0) > 0 for point in part.get_axis(str(chart.x)).points)
+        sentence = f"is {chart.scale}, but not every point of the axis {chart.x} is a number above 0; leave it out."
+        source.require(is_positive, f"{path}.scale", sentence)
     _check_choices(source, f"{path}.only", chart.only, part, shown_axes)
 
 

@@ -46,7 +46,7 @@ def draw_chart(chart: Chart, part_results: PartResults, path: Path) -> bool:
     for title, selection in _vary_axis(chart.panels, part_results, chart.only):
         lines = tuple(build_lines(chart, part_results, selection))
         if lines:
-            panels.append(Panel(title, lines))
+            panels.append(Panel(_name_panel(chart, part_results, title), lines))
 
     if panels:
         draw_lines(_build_labels(chart, part_results), panels, path)
@@ -71,7 +71,7 @@ def _draw_images(chart: Chart, part_results: PartResults, path: Path) -> bool:
                     label: images[image_key] for label, image_key in image_key_by_label.items() if image_key in images
                 }
         if rows:
-            galleries.append(Gallery(title, rows))
+            galleries.append(Gallery(_name_panel(chart, part_results, title), rows))
 
     if galleries:
         draw_images(chart.title, galleries, path)
@@ -85,13 +85,32 @@ def _build_labels(chart: Chart, part_results: PartResults) -> AxisLabels:
 
     log_x = chart.scale in ("log", "log_log")
     log_y = chart.scale == "log_log"
+    legend = _name_numeric_axis(chart.lines, part_results)
     if chart.kind == "curves":
         x = _CURVE_LABELS[str(chart.x)]
-        return AxisLabels(chart.title, x, _ACCURACY, whole_x=x == _ROUND, log_x=log_x, log_y=log_y)
+        return AxisLabels(chart.title, x, _ACCURACY, whole_x=x == _ROUND, log_x=log_x, log_y=log_y, legend=legend)
 
     axis = part_results.part.get_axis(str(chart.x))
     names = () if axis.is_numeric else tuple(point.name for point in axis.points)
-    return AxisLabels(chart.title, axis.name, MEASURES[str(chart.measure)].label, names, log_x=log_x, log_y=log_y)
+    measure = _name_measure(chart, part_results)
+    return AxisLabels(chart.title, axis.name, measure, names, log_x=log_x, log_y=log_y, legend=legend)
+
+
+def _name_measure(chart: Chart, part_results: PartResults) -> str:
+    """Return the label of a chart's measure. It names the target, because a chart is also shown without its report."""
+    label = MEASURES[str(chart.measure)].label
+    target = part_results.part.target
+    return label if target is None else label.replace("the target", f"{target:g} % accuracy")
+
+
+def _name_numeric_axis(axis_name: str | None, part_results: PartResults) -> str:
+    """Return the name of an axis whose points are numbers, which say nothing without it; otherwise an empty text."""
+    return axis_name if axis_name is not None and part_results.part.get_axis(axis_name).is_numeric else ""
+
+
+def _name_panel(chart: Chart, part_results: PartResults, point_name: str) -> str:
+    axis_name = _name_numeric_axis(chart.panels, part_results)
+    return f"{axis_name}: {point_name}" if axis_name else point_name
 
 
 def _vary_axis(
@@ -130,7 +149,13 @@ def _build_curves(chart: Chart, part_results: PartResults, selection: dict[str, 
         if num_stopped:
             yield replace(_build_line(name, curve), remark=f"{num_stopped} of {len(results)} stopped")
         elif curve.xs:
-            yield _build_line(name, curve)
+            yield replace(_build_line(name, curve), remark=_describe_missing_seeds([len(results)], part_results))
+
+
+def _describe_missing_seeds(counts: Sequence[int], part_results: PartResults) -> str:
+    """Return a remark if some means have fewer seeds than the part, because those without a value often went wrong."""
+    fewest = min(filter(None, counts), default=part_results.num_seeds)
+    return f"as few as {fewest} of {part_results.num_seeds} seeds" if fewest < part_results.num_seeds else ""
 
 
 def _build_trust(_: Chart, part_results: PartResults, selection: dict[str, str]) -> Iterator[Line]:
@@ -152,10 +177,12 @@ def _build_points(chart: Chart, part_results: PartResults, selection: dict[str, 
         xs = []
         estimates = []
         misses = {}
+        seed_counts = []
         for index, point in enumerate(axis.points):
             x = float(point.at if axis.is_numeric and point.at is not None else index)
             selected_points = part_results.select_points({**line_selection, axis.name: point.name})
             sample = part_results.get_sample(selected_points, str(chart.measure))
+            seed_counts.append(len(sample.values))
             if sample.estimate is not None:
                 xs.append(x)
                 estimates.append(sample.estimate)
@@ -164,7 +191,8 @@ def _build_points(chart: Chart, part_results: PartResults, selection: dict[str, 
 
         if estimates or misses:
             line = _build_line(name, Curve(tuple(xs), tuple(estimates)), bars=True)
-            yield replace(line, is_joined=axis.is_numeric, misses=misses)
+            remark = _describe_missing_seeds(seed_counts, part_results)
+            yield replace(line, is_joined=axis.is_numeric, misses=misses, remark=remark)
 
 
 def _build_line(name: str, curve: Curve, *, bars: bool = False) -> Line:
@@ -179,10 +207,12 @@ def _draw_heat_map(chart: Chart, part_results: PartResults, path: Path) -> bool:
     row_axis = part_results.part.get_axis(str(chart.y))
     column_names = tuple(point.name for point in column_axis.points)
     row_names = tuple(point.name for point in row_axis.points)
+    seed_counts = []
 
     def get_mean(selection: dict[str, str], row: str, column: str) -> float | str | None:
         points = part_results.select_points({**selection, column_axis.name: column, row_axis.name: row})
         sample = part_results.get_sample(points, str(chart.measure))
+        seed_counts.append(len(sample.values))
         if sample.num_missed:
             return f"{sample.num_missed} of {len(sample.values)}\nmiss"
         return None if sample.estimate is None else sample.estimate.mean
@@ -190,12 +220,14 @@ def _draw_heat_map(chart: Chart, part_results: PartResults, path: Path) -> bool:
     panels = []
     for title, selection in _vary_axis(chart.panels, part_results, chart.only):
         means = tuple(tuple(get_mean(selection, row, column) for column in column_names) for row in row_names)
-        panels.append(HeatPanel(title, row_names, column_names, means))
+        panels.append(HeatPanel(_name_panel(chart, part_results, title), row_names, column_names, means))
     if all(value is None for panel in panels for row in panel.values for value in row):
         return False
 
-    measure = MEASURES[str(chart.measure)]
-    draw_heat(AxisLabels(f"{chart.title}: {measure.label}", column_axis.name, row_axis.name), panels, path)
+    title = f"{chart.title}: {_name_measure(chart, part_results)}"
+    if remark := _describe_missing_seeds(seed_counts, part_results):
+        title += f"\n({remark})"
+    draw_heat(AxisLabels(title, column_axis.name, row_axis.name), panels, path)
     return True
 
 

@@ -1,10 +1,14 @@
 """Charts of an experiment's report show the measured values in the right places."""
 
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from flobc.errors import UsageError
+from flobc.research.experiments import report
+from flobc.research.experiments.definition import read_experiment
 from flobc.research.experiments.report import draw_chart
 from tests.support.experiments import make_part_results, make_result
 
@@ -41,3 +45,36 @@ def test_a_heat_map_without_results_is_not_written(tmp_path: Path) -> None:
     results = make_part_results(HEAT_MAP, {})
     assert not draw_chart(results.part.charts[0], results, tmp_path / "map")
     assert not list(tmp_path.iterdir())
+
+
+def with_chart(keys: str) -> str:
+    return HEAT_MAP.partition("    charts:")[0] + f"    target: 50\n    charts: [{{title: Chart, {keys}}}]\n"
+
+
+@pytest.mark.parametrize(
+    ("keys", "texts"),
+    [
+        ("kind: points, measure: target_round, x: sync, lines: trainers", ["legend='trainers'", "at 50 % accuracy"]),
+        ("kind: curves, x: round, lines: sync, panels: trainers", ["legend=''", "title='trainers: 4'"]),
+        ("kind: heat_map, measure: target_round, x: trainers, y: sync", ["at 50 % accuracy"]),
+    ],
+)
+def test_a_chart_explains_its_numbers_and_says_that_seeds_are_missing(
+    keys: str, texts: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    drawn = []
+    for name in ("draw_lines", "draw_heat"):
+        monkeypatch.setattr(report, name, lambda *arguments: drawn.append(repr(arguments)))
+    for seeds in ((0, 1), (0,)):
+        results = make_part_results(with_chart(keys), {(("4", "bsp"), seed): make_result([0.9]) for seed in seeds})
+        draw_chart(results.part.charts[0], replace(results, num_seeds=2), Path("unused"))
+
+    assert [text for text in texts if text not in drawn[0]] == []
+    assert ["as few as 1 of 2 seeds" in text for text in drawn] == [False, True]
+
+
+@pytest.mark.parametrize("axes", ["x: trainers, lines: sync", "x: sync, lines: trainers"])
+def test_invalid_logarithmic_axis_with_zero_or_names(axes: str) -> None:
+    text = with_chart(f"kind: points, measure: final_accuracy, scale: log, {axes}").replace("[4, 5]", "[0, 5]")
+    with pytest.raises(UsageError, match="is a number above 0"):
+        read_experiment("grid.yaml", text)
