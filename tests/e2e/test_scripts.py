@@ -149,7 +149,9 @@ def test_a_validator_with_two_ranks_computes_what_one_process_does(site, python,
     monkeypatch.setenv("FLOBC_LAUNCHER", shlex.join(with_ranks(python)))
     double, _, _ = open_task(name)
 
-    assert double.model_info() == single.model_info()
+    # Only a single process lists its outputs.
+    constants = tuple(each for each in single.model_info().constants if not has_outputs(dict([each])))
+    assert double.model_info() == replace(single.model_info(), constants=constants) != single.model_info()
     for _ in range(2):
         losses = [task.evaluate(vector, splits.validation).loss for task in (single, double)]
         assert losses[1] == pytest.approx(losses[0], abs=1e-5)
@@ -498,6 +500,28 @@ def test_a_run_notes_that_batches_of_different_shapes_are_not_compared(capsys):
     before += "options['evaluate'] = lambda batch: {'loss': model(batch[0]).square().mean()}; del options['loss']"
     assert main(["run", write(before), "--rounds", "1", "--steps", "1", "--dir", "run"]) == 0
     assert "".join(capsys.readouterr()).count("because their batches have different shapes") == 1
+
+
+@pytest.mark.parametrize(("dtype", "is_compared"), [("float32", True), ("bfloat16", False)])
+def test_a_transformers_model_is_compared_or_its_card_says_why_not(dtype, is_compared, open_task, caplog):
+    before = f"""
+import transformers
+sizes = dict(hidden_size=4, intermediate_size=4, num_hidden_layers=1, num_attention_heads=1, vocab_size=9)
+config = transformers.LlamaConfig(**sizes, hidden_act=("silu", "tanh")[index // 2])
+model = transformers.LlamaForCausalLM(config).to(torch.{dtype})
+optimizer = torch.optim.SGD(model.parameters())
+options['validation'] = [torch.ones(2, 3 + index, dtype=torch.long)]
+options['evaluate'] = lambda batch: {{'loss': model(batch, labels=batch).loss}}; del options['loss']
+"""
+    task, splits, first = open_task(write(before), sites=3)
+    task.evaluate(first, splits.validation[:2])
+    assert "different outputs" not in caplog.text
+    task.evaluate(first, splits.validation)
+    assert ("compute different outputs, first in the model" in caplog.text) == is_compared
+
+    task.save_folder(first, build_model_spec(task.model_info(), 1024), Path("model"))
+    for text in (" ".join(task.notes), Path("model/README.md").read_text()):
+        assert ("cannot compare the outputs" in text) != is_compared
 
 
 def test_series_that_a_model_divides_itself_are_no_overlap(caplog):

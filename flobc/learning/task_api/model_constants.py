@@ -114,8 +114,8 @@ def describe_uncompared(own: Mapping[str, bytes], agreed: Mapping[str, bytes], r
     ``reason`` says why the script has left out some of its ``own``, if it has.
     """
     shares_none = not any(name.startswith(_OUTPUTS) and name in agreed for name in own)
-    if not reason and shares_none and has_outputs(own) and has_outputs(agreed):
-        reason = "their batches have different shapes or types"
+    if not reason and shares_none and has_outputs(own):
+        reason = "their batches have different shapes or types" if has_outputs(agreed) else "the chain lists none"
     if not reason:
         return None
     return (

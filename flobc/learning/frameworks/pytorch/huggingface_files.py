@@ -147,6 +147,11 @@ def is_of_transformers(module: Any) -> bool:
     return "transformers" in sys.modules and isinstance(base, sys.modules["transformers"].PreTrainedModel)
 
 
+def takes_probe_inputs(module: Any) -> bool:
+    """Return whether a module is a transformers model for texts or images, as ``build_probe_inputs`` requires."""
+    return is_of_transformers(module) and module.main_input_name in ("input_ids", "pixel_values")
+
+
 def build_probe_inputs(model: Any) -> Mapping[str, Tensor]:
     """Return random inputs for a transformers model, for parties without data.
 

@@ -25,7 +25,7 @@ from torch.optim.optimizer import register_optimizer_step_post_hook
 
 from flobc.errors import UsageError
 from flobc.learning.frameworks.pytorch.determinism import EVALUATION_SEED, own_randomness
-from flobc.learning.frameworks.pytorch.huggingface_files import is_of_transformers
+from flobc.learning.frameworks.pytorch.huggingface_files import is_of_transformers, takes_probe_inputs
 from flobc.learning.frameworks.pytorch.output_comparison import digest_unsaved
 from flobc.learning.frameworks.script.category_names import digest_category_names
 from flobc.learning.frameworks.script.common_values import missing
@@ -53,7 +53,12 @@ from flobc.learning.frameworks.script.overwrites import (
     watch_loads,
 )
 from flobc.learning.frameworks.script.ranks import Ranks
-from flobc.learning.frameworks.script.seeded_outputs import ValidationStep, initialise_layers, list_seeded_outputs
+from flobc.learning.frameworks.script.seeded_outputs import (
+    ValidationStep,
+    initialise_layers,
+    list_probe_outputs,
+    list_seeded_outputs,
+)
 from flobc.learning.frameworks.script.weights import Weights, reshard, unwrap
 from flobc.learning.task_api.model_constants import LOOP_LENGTH, VOCABULARY, digest_classes, digest_text
 from flobc.protocol.chain_metric import ChainMetric
@@ -231,7 +236,8 @@ class Exchange:
     def _initialise_layers(self, loop: Loop) -> tuple[str, ...]:
         """Let layers set themselves up before their weights are read, and return a warning if there are such layers."""
         module = unwrap(loop.module)
-        if not self._runs_seeded_batch(module) or any(map(is_lazy, module.state_dict(keep_vars=True).values())):
+        has_lazy_layers = any(map(is_lazy, module.state_dict(keep_vars=True).values()))
+        if not self._ranks.is_alone or is_of_transformers(module) or has_lazy_layers:
             return ()
 
         with self._evaluating():
@@ -242,14 +248,6 @@ class Exchange:
             f"The model sets itself up in its first call ({flags[0]}), so FLoBC has called it on random numbers. If "
             "the set-up should see real data, call the model once before flobc.federate.",
         )
-
-    def _runs_seeded_batch(self, module: nn.Module) -> bool:
-        """Return whether the model is run on a seeded batch.
-
-        The files of a transformers model determine its function. With several ranks, a step that fails on one of them
-        would leave the others waiting.
-        """
-        return self._ranks.is_alone and not is_of_transformers(module)
 
     def _describe(self, loop: Loop, warnings: tuple[str, ...]) -> Description:
         shared, uncompared = ({}, "") if missing.list_names() else self._digest_shared(loop)
@@ -313,19 +311,21 @@ class Exchange:
             digests[LOOP_LENGTH] = digest_text(str(loop.length))
         digests |= self._weights.digest_buffers() | digest_unsaved(module, with_floats=True)
 
-        uncompared = ""
         if not is_of_transformers(module):
             digests |= digest_category_names(module)
-            uncompared = "" if self._ranks.is_alone else "the script has several ranks"
-        elif any(type(layer).__module__ == "__main__" for layer in module.modules()):
-            uncompared = "the script adds its own classes to a transformers model"
-        if self._runs_seeded_batch(module):
-            self._weights.fill_seeded()
-            with self._evaluating():
-                outputs, uncompared = list_seeded_outputs(module, loop.step)
-            digests |= outputs
+        outputs, uncompared = self._list_outputs(module, loop.step)
+        digests |= outputs
 
         return {name: digest for name, digest in digests.items() if name not in loop.varying}, uncompared
+
+    def _list_outputs(self, module: nn.Module, step: ValidationStep) -> tuple[dict[str, bytes], str]:
+        """Give the module seeded weights. Return its outputs for seeded inputs, and why some are missing."""
+        if not self._ranks.is_alone:  # a step that fails on one rank would leave the others waiting
+            return {}, "the script has several ranks"
+
+        self._weights.fill_seeded()
+        with self._evaluating():
+            return list_probe_outputs(module) if takes_probe_inputs(module) else list_seeded_outputs(module, step)
 
     def _claim_folder(self) -> None:
         """Mark the node's folder as used by this process, and raise UsageError if it is taken or cannot be seen."""

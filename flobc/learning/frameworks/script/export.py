@@ -17,7 +17,12 @@ from torch import Tensor, nn
 from flobc.errors import FlobcError, UsageError, describe_origin
 from flobc.learning.frameworks.pytorch.export import encode_state
 from flobc.learning.frameworks.pytorch.huggingface_export import check_folder, digest_files, save_files, save_model
-from flobc.learning.frameworks.pytorch.huggingface_files import build_probe_inputs, has_adapter, is_of_transformers
+from flobc.learning.frameworks.pytorch.huggingface_files import (
+    build_probe_inputs,
+    has_adapter,
+    is_of_transformers,
+    takes_probe_inputs,
+)
 from flobc.learning.frameworks.pytorch.output_comparison import HALF_TOLERANCE, Behaviour, observe
 from flobc.learning.frameworks.pytorch.placement import is_distributed
 from flobc.learning.frameworks.script.batches import move_batch
@@ -144,7 +149,7 @@ class Export:
 
     def _choose_inputs(self) -> Mapping[str, Any]:
         """Return random texts or images, or else the first validation batch."""
-        if self._module.main_input_name in ("input_ids", "pixel_values"):
+        if takes_probe_inputs(self._module):
             return build_probe_inputs(self._module)
 
         first_inputs: dict[str, Tensor] = {}

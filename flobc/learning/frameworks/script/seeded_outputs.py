@@ -12,6 +12,7 @@ import textwrap
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import update_wrapper
 from typing import Any
 
 import numpy as np
@@ -22,10 +23,12 @@ from torch.nn.modules.module import register_module_forward_hook
 
 from flobc.errors import describe_origin
 from flobc.learning.frameworks.pytorch.determinism import own_randomness
+from flobc.learning.frameworks.pytorch.huggingface_files import build_probe_inputs
 from flobc.learning.frameworks.pytorch.model_factory import is_of_keras
 from flobc.learning.frameworks.pytorch.model_probe import list_marks
 from flobc.learning.frameworks.pytorch.output_comparison import list_tensors
-from flobc.learning.frameworks.script.batches import count_batch
+from flobc.learning.frameworks.pytorch.placement import is_distributed
+from flobc.learning.frameworks.script.batches import count_batch, move_batch
 from flobc.learning.frameworks.script.keras_models import KerasModule, name_layers
 from flobc.learning.task_api.model_constants import NUM_SUMS, digest_text, encode_outputs
 
@@ -36,6 +39,7 @@ _NUM_FIRST_LAYERS = 8
 """Scaling usually happens in the first layers, and the message should name the right one."""
 _NUM_LATER_LAYERS = 8
 """These are spread over the rest, because a difference can fade in a deep model. Each is an entry of the genesis."""
+_WHOLE_MODEL = "the model"
 _BYTE_VALUES = 256
 _MAX_ERROR_LENGTH = 160
 
@@ -89,6 +93,33 @@ def list_seeded_outputs(module: nn.Module, step: ValidationStep) -> tuple[dict[s
     stride = len(later_names) // _NUM_LATER_LAYERS + 1
     chosen_names = names[:_NUM_FIRST_LAYERS] + later_names[::-stride][::-1]  # with the last layer
     return dict(encode_outputs(name, form, first[name]) for name in chosen_names), problem
+
+
+def list_probe_outputs(module: Any) -> tuple[dict[str, bytes], str]:
+    """Return what ``list_seeded_outputs`` does, for a transformers model of texts or images.
+
+    Its inputs follow from its configuration, because texts differ in length between sites. Only its first output
+    counts, because the others, and those of its layers, change between the library's versions.
+    """
+    if any(weight.element_size() < 4 for weight in module.parameters()):
+        return {}, "the model has weights of 16 bits or fewer, which each device rounds differently"
+    if any(map(is_distributed, module.parameters())):  # FSDP2 needs the hooks that ``run`` leaves out
+        return {}, "the model is sharded"
+
+    sums: list[Sums] = []
+
+    def run(_: None) -> None:
+        inputs = move_batch(build_probe_inputs(module), next(module.parameters()).device)
+        # The class's method lacks the mixed precision that accelerate adds to an object.
+        first_output = next(list_tensors(type(module).forward(module, **inputs)))
+        sums.append(_sum([first_output.detach().reshape(-1)]))
+
+    for seed in (0, 1):
+        if problem := _run_step(module, ValidationStep(lambda: None, run), None, seed):
+            return {}, problem
+    if not np.array_equal(*sums):
+        return {}, f"those of {_WHOLE_MODEL} are random"
+    return dict([encode_outputs(_WHOLE_MODEL, module.main_input_name, sums[0])]), ""
 
 
 def initialise_layers(module: nn.Module, step: ValidationStep) -> list[str]:
@@ -181,11 +212,14 @@ def _read_first_inputs(module: nn.Module, step: ValidationStep, batch: Any) -> l
         inputs.extend(list_tensors((arguments, named_arguments)))
         raise StepFinishedError
 
+    def forward(*arguments: Any, **named_arguments: Any) -> None:
+        note(module, arguments, named_arguments)
+
     with ExitStack() as hooks:
         for layer in _get_root(module).modules():
             if not type(layer).__module__.startswith("torch.jit"):  # a scripted layer takes no hook
                 hooks.enter_context(layer.register_forward_pre_hook(note, with_kwargs=True))
-        _run_step(module, step, batch, seed=0)
+        _run_step(module, step, batch, seed=0, forward=forward)
     return inputs
 
 
@@ -205,22 +239,36 @@ def _record(module: nn.Module, step: ValidationStep, batch: Any, seed: int) -> t
         if id(layer) in names and not _is_loss_or_metric(layer):
             values = [each.detach().reshape(-1) for each in list_tensors(outputs) if each.is_floating_point()]
             if values:
-                sums.setdefault(names[id(layer)] or "the model", _sum(values))
+                sums.setdefault(names[id(layer)] or _WHOLE_MODEL, _sum(values))
         if layer is root:
             raise StepFinishedError
 
+    own_forward = module.forward
+
+    def forward(*arguments: Any, **named_arguments: Any) -> Any:
+        outputs = own_forward(*arguments, **named_arguments)
+        note(module, arguments, outputs)
+        return outputs
+
     with register_module_forward_hook(note):
-        problem = _run_step(module, step, batch, seed)
+        problem = _run_step(module, step, batch, seed, forward)
     return sums, problem
 
 
-def _run_step(module: nn.Module, step: ValidationStep, batch: Any, seed: int) -> str:
+def _run_step(
+    module: nn.Module, step: ValidationStep, batch: Any, seed: int, forward: Callable[..., Any] | None = None
+) -> str:
     """Run the step until it ends, fails, or a hook stops it. It leaves no trace in the layers or the generators.
+
+    Meanwhile, ``forward`` replaces the module's method. Steps often call that directly, which passes no hook.
 
     Returns:
         Why it has failed, as a part of a sentence, or an empty text.
     """
     with _restoring_attributes(module), own_randomness(seed), _computing_exactly():
+        if forward is not None:
+            update_wrapper(forward, module.forward, updated=())  # libraries read its signature
+            vars(module)["forward"] = forward
         try:
             step.run(copy.deepcopy(batch))  # some models write to their inputs
         except StepFinishedError:

@@ -599,10 +599,14 @@ class ScriptTask:
             elif list(folder.iterdir()) == [folder / MODEL_FILE]:
                 limitations.append(_NO_FORMAT)
 
+        description = self._describe()
+        agreed_constants = list_model_constants(model)
         subjects = f"the model that {self.name} builds for this export and the chain's model"
-        if sentence := describe_other_function(subjects, self._describe().shared, list_model_constants(model)):
+        if sentence := describe_other_function(subjects, description.shared, agreed_constants):
             limitations.append(sentence)
             self._warn_once(sentence)
+        if note := self._uncompared_note or describe_uncompared(description.shared, agreed_constants):
+            limitations.append(f"{note}.")
 
         with (directory / "README.md").open("a", encoding="utf-8") as card:  # the model card continues this file
             print("\n## What this export lacks", *limitations, sep="\n\n", file=card)

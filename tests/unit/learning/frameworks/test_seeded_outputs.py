@@ -55,6 +55,24 @@ def test_a_constant_in_a_closure_shows_at_its_layer_or_soon_after(place):
     assert list_other_outputs(ours, theirs)[0] in (str(place), "the model")
 
 
+def test_a_step_that_calls_forward_directly_shows_the_models_last_operation():
+    class Regressor(nn.Sequential):
+        def forward(self, rows, offset=0):
+            return super().forward(rows) * self.hparams["deviation"] + offset
+
+    def probe(deviation, *arguments):
+        model = Regressor(nn.Linear(4, 1))
+        model.hparams = {"deviation": deviation}
+        Weights(model, Ranks()).fill_seeded()
+        step = ValidationStep(partial(torch.ones, 3, 4), lambda rows: model.forward(rows, *arguments))
+        outputs, _ = list_seeded_outputs(model, step)
+        assert "forward" not in vars(model)
+        return outputs
+
+    assert list_other_outputs(probe(2), probe(3)) == ["the model"]
+    assert probe(2, torch.rand(1)) == {}, "a site's own values enter no output"
+
+
 def test_random_outputs_are_not_compared():
     outputs = observe(lambda rows: rows + torch.rand(()) + np.random.default_rng().random(), place=1)
     assert [name.split()[2] for name in outputs] == ["0"]
@@ -87,6 +105,8 @@ def test_outputs_that_are_not_compared_have_a_note():
     short, reason = probe(5)
     assert describe_uncompared(short, short, reason) is None
     assert "the outputs of the sites' models, because their batches have" in describe_uncompared(probe(6)[0], short)
+
+    assert "because the chain lists none" in describe_uncompared(short, {})
 
     model[1].function = lambda rows: rows[4]
     first_layer, reason = probe(5)
@@ -159,6 +179,31 @@ def test_names_are_found_in_configurations_and_encoders(keep):
         return digest_category_names(model)
 
     assert digest("abc") == digest("abc") != digest("abx")
+
+
+@pytest.mark.parametrize("keep", [list, np.array, lambda codes: dict(enumerate(codes)), LabelEncoder().fit])
+def test_categories_may_be_whole_numbers(keep):
+    def digest(*codes):
+        model = nn.Embedding(3, 8)
+        model.hparams = {"shops": keep(codes), "widths": [codes[-1]] * 3}
+        return digest_category_names(model)
+
+    assert digest(11, 12, 17) == digest(11, 12, 17) != digest(11, 12, 19)
+    assert len(digest(11, 12, 17)) == 1
+
+
+def test_attributes_show_constants_that_no_seeded_output_does():
+    def build(constant):
+        model = nn.Sequential(Apply(None), nn.Dropout(constant), nn.Linear(1, 1)).eval()
+        model[0].table = torch.tensor([[1.0], [constant]])
+        model[0].function = lambda indices: model[0].table[indices]
+        Weights(model, Ranks()).fill_seeded()
+        return list_seeded_outputs(model, ValidationStep(partial(torch.arange, 2), model))[0], model
+
+    (outputs, ours), (other_outputs, theirs) = build(0.1), build(0.5)
+    assert outputs == other_outputs != {}
+    digests = digest_unsaved(ours, with_floats=True).items() - digest_unsaved(theirs, with_floats=True).items()
+    assert sorted(dict(digests)) == ["0.table", "1.p"]
 
 
 def test_invalid_order_of_columns(tmp_path, monkeypatch):
