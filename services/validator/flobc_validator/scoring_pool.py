@@ -51,6 +51,7 @@ from flobc.protocol.score_by_loss_or_accuracy import LOSS_LIMIT
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.health_issues import COMMON_EXAMPLES_WARNING_FILE
 from flobc.runtime.settings import ValidatorSettings
+from flobc_validator.requested_checkpoints import RequestedCheckpoints
 
 if TYPE_CHECKING:
     from flobc.learning.task_api.task import Vector
@@ -139,6 +140,7 @@ class ScoringProcesses:
         self._has_large_vectors = is_large(genesis.model.size)
         self._computed_model = b""  # the newest model whose vectors the first worker has computed
         self._disk_work = ThreadPoolExecutor(1, "flobc-disk")
+        self._requested_checkpoints = RequestedCheckpoints()
 
         self._has_triggers: bool | None = None
         self._has_nonfinite_loss: bool | None = False
@@ -321,7 +323,8 @@ class ScoringProcesses:
     def get(self, digest: bytes) -> Vector | LazyVector | None:
         """Return a vector for another node, or None.
 
-        A node that asks for a vector of the newest block usually needs the others too, so all are stored first.
+        A node that asks for a vector of the newest block usually needs the others too, so all are stored first. If
+        clients ask too often, they get only the model, which follows from its steps.
 
         Raises:
             DataError: If the vector is damaged.
@@ -329,7 +332,8 @@ class ScoringProcesses:
         for certified in self.journal.rounds[-1:]:
             header = certified.block.header
             # A worker that lacks the vectors may be waiting for the very node that asks.
-            if digest in header.vectors and header.model == self._computed_model:
+            is_in_memory = header.model == self._computed_model and not self._is_stored(header)
+            if digest in header.vectors and is_in_memory and self._requested_checkpoints.admit(header.height):
                 with suppress(TransientError):  # with a full disk, the model still follows from its steps
                     self.store_checkpoint()
         return self._models.open(digest) or self._models.get(digest)

@@ -26,7 +26,7 @@ from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import build_closed_round, build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.runtime.settings import ValidatorSettings
-from flobc_validator import scoring_pool, scoring_worker
+from flobc_validator import requested_checkpoints, scoring_pool, scoring_worker
 from flobc_validator.journaled_payloads import JournaledPayloads
 from flobc_validator.scoring_pool import ScoringProcesses
 
@@ -256,3 +256,29 @@ def test_invalid_update_in_the_journal_gives_no_vectors(chain: RunResult, tmp_pa
     validator.restart()
     with closing(validator.scorer), pytest.raises(NotFoundError):
         validator.aggregate(3)
+
+
+def test_a_client_cannot_cause_a_checkpoint_at_each_block(
+    chain: RunResult, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(requested_checkpoints, "MAX_REQUESTED", 1)
+    monkeypatch.setattr(requested_checkpoints, "WAIT_S", float("inf"))
+    validator = Validator(chain, tmp_path)
+
+    newest_checkpoints = []
+    with closing(validator.scorer) as scorer:
+        for height in (1, 2, 3):
+            validator.advance_to(height)
+            assert scorer.get(validator.headers[height].model) is not None
+            newest_checkpoints.append(validator.list_checkpoints()[-1])
+    assert newest_checkpoints == [1, 1, 1]
+
+
+def test_requests_cause_few_checkpoints_but_a_waiting_chain_gets_one() -> None:
+    now_s = 0.0
+    requested = requested_checkpoints.RequestedCheckpoints(lambda: now_s)
+    assert [height for height in range(1, 25) if requested.admit(height)] == [1, 2, 3, 4, 17, 18, 19, 20]
+    assert requested.admit(20)
+
+    now_s += requested_checkpoints.WAIT_S
+    assert [requested.admit(height) for height in (24, 25)] == [True, False]
