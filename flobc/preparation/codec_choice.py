@@ -57,18 +57,35 @@ def choose_codec(params: ChainParams, trained: int, *, frozen: int = 0, is_cnn_w
 
 def _explain_int16(params: ChainParams, trained: int, frozen: int) -> str:
     """Return why a chain gets no lossy codec, or "" if it may have one."""
-    rule = params.aggregation.rule
     if trained < COMPRESS_FROM:
         return "updates of less than a megabyte need no compression"
     if params.privacy.noise:
         return "lossy codecs were not measured with differential privacy"
+    if reason := _explain_rule(params.aggregation.rule):
+        return reason
+    if frozen >= _BASE_PER_ADAPTER * trained:
+        return "the trained part of the model is small beside its frozen part"
+    return ""
+
+
+def _explain_rule(rule: str) -> str:
+    """Return why an aggregation rule gets no lossy codec, or "" if it may have one."""
     if rule in COORDINATE_RULES:
         return f"the aggregator {rule} compares the updates at each coordinate"
     if rule not in RULES:
         return "an aggregator from a plug-in may need each coordinate"
-    if frozen >= _BASE_PER_ADAPTER * trained:
-        return "the trained part of the model is small beside its frozen part"
     return ""
+
+
+def describe_lossy_change(old: ChainParams, new: ChainParams) -> str | None:
+    """Return a warning if a plan gives a chain with a lossy codec a rule for which ``auto`` takes none, or None."""
+    reason = _explain_rule(new.aggregation.rule)
+    if not reason or new.codec not in ("sign", "sparse") or new.aggregation.rule == old.aggregation.rule:
+        return None
+    return (
+        f"This plan may cost accuracy: {reason}, but the chain's codec {new.codec} is lossy, and cannot change. "
+        "Choose geometric_median or multi_krum, or start another chain with --codec int16 (`flobc docs compression`)."
+    )
 
 
 def is_convolutional(model: ModelSpec) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from weakref import WeakValueDictionary
@@ -213,6 +213,14 @@ def warn_of_small_shards(shards: Shards, genesis: Genesis) -> None:
     }
     if warning := describe_small_shards((tensor.kind for tensor in genesis.model.tensors), sizes):
         logger.warning("%s", warning)
+
+
+def describe_own_small_shards(task: Task, genesis: Genesis, shards: Mapping[str, Examples]) -> str | None:
+    """Return the warning of ``warn_of_small_shards`` for one node's shards, which are given by name, or None."""
+    if has_capability(task, PartitionedTask):  # its one example stands for a whole partition
+        return None
+    sizes = {name: len(shard) for name, shard in shards.items()}
+    return describe_small_shards((tensor.kind for tensor in genesis.model.tensors), sizes)
 
 
 def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards, genesis: Genesis) -> list[str]:

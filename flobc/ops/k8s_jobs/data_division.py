@@ -14,7 +14,7 @@ from flobc.learning.task_api.capabilities import PartitionedTask, has_capability
 from flobc.learning.tasks.registry import get_agreed_task
 from flobc.ops.k8s_jobs.release_values import ReleaseValues
 from flobc.ops.release_data import Division
-from flobc.preparation.data_shards import build_training_shards
+from flobc.preparation.data_shards import build_training_shards, warn_of_small_shards
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import get_sizes
 from flobc.research.attacks.attacker_builder import fit_attack
@@ -68,6 +68,8 @@ def divide_data(
 
     if has_capability(task, PartitionedTask):  # only its trainers know the sizes of its shards
         return division
+
+    warn_of_small_shards(get_shards(), genesis)
     return replace(division, sizes=get_shards().count_examples())
 
 

@@ -46,7 +46,7 @@ from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.learning.task_api.validation_budget import choose_sample, describe_sample, get_sample_size
 from flobc.learning.tasks.registry import get_agreed_task
 from flobc.learning.user_code.importing import list_unmet
-from flobc.preparation.data_shards import find_source
+from flobc.preparation.data_shards import describe_own_small_shards, find_source
 from flobc.preparation.genesis_builder import (
     compute_first_model,
     is_same_first_model,
@@ -236,6 +236,8 @@ class Job:
         if self.plan.trains and not has_capability(task, PartitionedTask):
             for sentence in describe_overlap(splits):
                 self._warn("data", sentence)
+            if warning := describe_own_small_shards(task, self._genesis, {"the training data": splits.train}):
+                self._warn("data", warning)
 
         with self._examining("training"):
             self._rehearse(task)

@@ -27,7 +27,7 @@ from flobc.node.trainer import TrainerContext, TrainerSpec
 from flobc.numerics.thread_pool import available_cores
 from flobc.ports.stores import ModelStore
 from flobc.ports.telemetry import Meter
-from flobc.preparation.data_shards import build_training_shards
+from flobc.preparation.data_shards import build_training_shards, describe_own_small_shards
 from flobc.preparation.genesis_builder import validate_same_model
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.messages import Join
@@ -135,6 +135,12 @@ def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> Loaded
     if genesis.params.privacy.noise:
         require_gradients(task)
     if (warning := describe_missing_feedback(task)) is not None:
+        logger.warning("%s", warning)
+
+    shards_by_name = {
+        f"training shard {index % assignment.shards}": shard for index, shard in enumerate(shards, assignment.index)
+    }
+    if warning := describe_own_small_shards(task, genesis, shards_by_name):
         logger.warning("%s", warning)
 
     # A party with its own data does not know how much data the others have, so its share is unknown.

@@ -46,7 +46,12 @@ from flobc.node.retention import is_large
 from flobc.node.validator_jobs import LocalScorer
 from flobc.node.warm_up import warm_up_validator
 from flobc.numerics.spare_arrays import keep_spare_arrays
-from flobc.preparation.data_shards import find_nonfinite_validation_value, find_source, load_validation_shard
+from flobc.preparation.data_shards import (
+    describe_own_small_shards,
+    find_nonfinite_validation_value,
+    find_source,
+    load_validation_shard,
+)
 from flobc.preparation.genesis_builder import validate_same_model
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.roles.optimizer_access import build_credential
@@ -149,6 +154,8 @@ def _load_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker
     assign_node(task, "validator", assignment.index, settings.launcher)
 
     validate_same_model(task, genesis)
+    if warning := describe_own_small_shards(task, genesis, {f"validation shard {assignment.index}": shard}):
+        logger.warning("%s", warning)
     warm_up_validator(genesis)
 
     common_examples, problem = load_common_examples(genesis, settings.genesis.with_name(FILE_NAME))

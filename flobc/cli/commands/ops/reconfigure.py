@@ -39,6 +39,7 @@ from flobc.learning.task_api.train_settings import (
 )
 from flobc.learning.tasks.registry import get_agreed_task
 from flobc.learning.user_code.plugins import require_rules
+from flobc.preparation.codec_choice import describe_lossy_change
 from flobc.preparation.genesis_builder import warn_of_single_step
 from flobc.preparation.resolve import change_params, change_training
 from flobc.protocol.configuration import Plan
@@ -283,6 +284,9 @@ def print_plan(
     console: Console, state: ChainState, plan: Plan, extra_fields: dict[str, object], hint: str = ""
 ) -> None:
     """Print what a plan changes in ``state``, followed by ``extra_fields``: as JSON, or one line per field."""
+    if warning := describe_lossy_change(state.params, plan.configuration.params):
+        console.warn(warning)
+
     data = {"plan": compute_digest(plan).hex(), **describe_plan(state, plan), **extra_fields}
     node_names = {key.hex(): name for key, name in name_planned(state, plan).items()}
 
