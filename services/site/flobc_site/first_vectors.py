@@ -57,7 +57,7 @@ def obtain_first_vectors(inputs: Path, data: Path, source: Source, store: Path |
                 vector = _fetch(source, digest)
             if digest == source.genesis.initial_model:
                 job.require_announced(vector)
-            else:
+            if digest == source.genesis.computed_tensors:  # a proposer can state one digest for both
                 job.require_computed(vector)
             if store is not None:
                 store.mkdir(exist_ok=True)
@@ -75,5 +75,5 @@ def _fetch(source: Source, digest: bytes) -> Vector:
 
     raise DataError(
         f"No validator has sent the study's first model ({digest.hex()[:12]}) within {_WAIT_S / 60:.0f} minutes; "
-        "propose the study again at a site that validates, with --dir."
+        "propose the study again with --dir, at a site that validates and does not run on Kubernetes."
     )

@@ -588,7 +588,7 @@ def _save(digests: frozenset[bytes]) -> None:
 
 def _evaluate(duty: EvaluateBase) -> BaseEvaluation:
     """Evaluate a certified model, or raise _NoLoss if that is impossible on this shard."""
-    _worker.fetch_computed_tensors()
+    _worker.computed_tensors.check()
     try:
         return _worker.scorer.evaluate(duty)
     except (DataError, MachineError) as error:

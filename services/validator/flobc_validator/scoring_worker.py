@@ -12,7 +12,6 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -20,7 +19,7 @@ from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSteps
 from flobc.adapters.grpc import BlobClient
 from flobc.chain.validator_journal import ValidatorModels
-from flobc.errors import DataError, FlobcError, TransientError, UsageError, describe_origin
+from flobc.errors import DataError, FlobcError, UsageError, describe_origin
 from flobc.host.process_memory import (
     FLOAT32_BYTES,
     RELEASE_S,
@@ -57,6 +56,7 @@ from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.roles.optimizer_access import build_credential
 from flobc.runtime.service_logs import LoggedOutput, set_up_logging
 from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
+from flobc_validator.computed_tensors import ComputedTensors
 from flobc_validator.reading_stores import open_reading_stores
 from flobc_validator.working_set import RoundFollower, WorkingSet
 
@@ -75,6 +75,7 @@ class ScoringWorker:
         engine: Decodes and aggregates updates, and fetches what is missing from other validators.
         vectors: The engine's store.
         rounds: Keeps ``vectors`` at the newest certified block.
+        computed_tensors: Fetches and checks those of the chain.
         scorer: Evaluates and scores on the validator's shard.
         probes: The examples with which models are tested for backdoors; empty without triggers.
         find_nonfinite_value: Returns where the shard has a NaN or an infinite value, or None.
@@ -85,18 +86,12 @@ class ScoringWorker:
     engine: LearningEngine
     vectors: WorkingSet
     rounds: RoundFollower
+    computed_tensors: ComputedTensors
     scorer: LocalScorer
     probes: Sequence[Probe]
     find_nonfinite_value: Callable[[], str | None]
     steps_per_model: int
     why_unused: str | None
-
-    def fetch_computed_tensors(self) -> None:
-        """Fetch the model's computed tensors if the validator lacks them, so that every validator can serve them."""
-        digest = self.engine.genesis.computed_tensors
-        if digest and not self.vectors.has(digest):
-            with suppress(TransientError, DataError):  # the validator does not need them, and tries again next round
-                self.vectors.get(digest)
 
     def measure_triggers(self, model: bytes) -> list[TriggerResult]:
         """Return what the validator's triggers do to the model with this digest."""
@@ -166,6 +161,7 @@ def _load_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker
         engine=engine,
         vectors=vectors,
         rounds=RoundFollower(engine, vectors),
+        computed_tensors=ComputedTensors(task, genesis, vectors),
         scorer=scorer,
         probes=build_probes(task, find_source(settings.data_sets, settings.seed), shard),
         find_nonfinite_value=lambda: find_nonfinite_validation_value(task, assignment, len(genesis.trainers)),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from argparse import Namespace
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import fields, is_dataclass
 from numbers import Integral
 from types import SimpleNamespace
@@ -48,10 +48,10 @@ def digest_category_names(module: nn.Module) -> dict[str, bytes]:
 
 
 def _find_names(path: str, value: Any, depth: int) -> Iterator[tuple[str, list[str]]]:
-    """Yield each list of names, and each map between names and consecutive numbers, with its path and in its order."""
+    """Yield each list of texts, and each map between names and consecutive numbers, with its path and in its order."""
     value = _convert_to_container(value)
-    if isinstance(value, list | tuple) and _are_names(value):
-        if not any(isinstance(each, str) and os.path.exists(each) for each in value):  # each site has its own files
+    if isinstance(value, list | tuple) and all(isinstance(each, str) for each in value):
+        if not any(map(os.path.exists, value)):  # each site has its own files
             yield path, [str(each) for each in value]
     elif isinstance(value, Mapping) and _is_numbering(list(value.values())):
         yield path, [str(name) for name in sorted(value, key=value.__getitem__)]
@@ -64,39 +64,35 @@ def _find_names(path: str, value: Any, depth: int) -> Iterator[tuple[str, list[s
 
 
 def _convert_to_container(value: Any) -> Any:
-    """Return a configuration or an encoder as a dict, and an array or a numbering of names as a list."""
+    """Return a configuration or an encoder as a dict, and an array or a numbering of texts as a list."""
     if isinstance(value, Namespace | SimpleNamespace):
         return vars(value)
     if is_dataclass(value):
         return {field.name: getattr(value, field.name, None) for field in fields(value)}
     if type(value).__module__.startswith("sklearn."):
-        return {name: part for name, part in getattr(value, "__dict__", {}).items() if name in _ENCODER_ATTRIBUTES}
-
-    kind = getattr(getattr(value, "dtype", None), "kind", None)
-    is_list_of_codes = kind in ("i", "u") and getattr(value, "ndim", 0) == 1  # a table of numbers is rather data
-    if hasattr(value, "tolist") and (kind in ("U", "O") or is_list_of_codes):
+        attributes = getattr(value, "__dict__", {})
+        return {name: _convert_to_texts(attributes[name]) for name in _ENCODER_ATTRIBUTES if name in attributes}
+    if hasattr(value, "tolist") and getattr(getattr(value, "dtype", None), "kind", None) in ("U", "O"):
         return value.tolist()  # of numpy or pandas
 
     is_numbered = isinstance(value, Mapping) and _is_numbering(list(value))
-    if is_numbered and _are_names(list(value.values())):
+    if is_numbered and all(isinstance(each, str) for each in value.values()):
         return [value[number] for number in sorted(value)]
     return value
 
 
-def _are_names(values: Sequence[Any]) -> bool:
-    """Return whether all values are texts or codes, such as a shop's number. Unlike counts, codes never repeat."""
-    if not all(isinstance(each, str) or _is_integer(each) for each in values):
-        return False
-    codes = [each for each in values if not isinstance(each, str)]
-    return len(set(codes)) == len(codes)
+def _convert_to_texts(categories: Any) -> Any:
+    """Return an encoder's array of categories as texts, or a list of such arrays as lists of texts.
 
-
-def _is_integer(value: Any) -> bool:
-    return isinstance(value, Integral) and not isinstance(value, bool)
+    Only here are numbers known to be names. Elsewhere they may be a site's counts, which must not leave it.
+    """
+    if isinstance(categories, list):
+        return [_convert_to_texts(each) for each in categories]
+    return [str(each) for each in categories] if getattr(categories, "ndim", 0) == 1 else categories
 
 
 def _is_numbering(numbers: list[Any]) -> bool:
-    if not numbers or not all(map(_is_integer, numbers)):
+    if not numbers or not all(isinstance(each, Integral) and not isinstance(each, bool) for each in numbers):
         return False
     first = min(numbers)
     return first in (0, 1) and sorted(numbers) == list(range(first, first + len(numbers)))

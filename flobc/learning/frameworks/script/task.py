@@ -30,6 +30,7 @@ from typing import Any
 import numpy as np
 
 from flobc.errors import DataError, NotFoundError, UsageError
+from flobc.learning.frameworks.hub_kernels import disable_hub_kernels
 from flobc.learning.frameworks.pytorch.device import list_device_variables
 from flobc.learning.frameworks.script.common_values import add_pooled
 from flobc.learning.frameworks.script.entry import Seeding
@@ -855,6 +856,8 @@ def _fill_placeholders(words: Sequence[str], placeholders: Mapping[str, str]) ->
 
 def _build_environment(placeholders: Mapping[str, str], *, needs_ranks: bool) -> dict[str, str]:
     """Return a script's variables. Those of the user replace the defaults."""
+    disable_hub_kernels()  # a command that only describes or exports the model has chosen no device
+
     defaults = {
         "OMP_NUM_THREADS": "1",  # as under torchrun, because nodes share the cores
         "PYTHONHASHSEED": "0",  # or a split of set(ids) would differ between a site's trainer and validator

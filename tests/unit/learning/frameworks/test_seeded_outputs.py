@@ -181,11 +181,18 @@ def test_names_are_found_in_configurations_and_encoders(keep):
     assert digest("abc") == digest("abc") != digest("abx")
 
 
-@pytest.mark.parametrize("keep", [list, np.array, lambda codes: dict(enumerate(codes)), LabelEncoder().fit])
-def test_categories_may_be_whole_numbers(keep):
+@pytest.mark.parametrize(
+    "keep",
+    [
+        lambda codes: {code: row for row, code in enumerate(codes)},
+        lambda codes: LabelEncoder().fit(codes),
+        lambda codes: OrdinalEncoder().fit([[code] for code in codes]),
+    ],
+)
+def test_an_encoders_numbers_are_names_but_a_sites_counts_are_not(keep):
     def digest(*codes):
         model = nn.Embedding(3, 8)
-        model.hparams = {"shops": keep(codes), "widths": [codes[-1]] * 3}
+        model.hparams = {"shops": keep(codes), "examples_per_class": [120, 37, codes[-1]]}
         return digest_category_names(model)
 
     assert digest(11, 12, 17) == digest(11, 12, 17) != digest(11, 12, 19)

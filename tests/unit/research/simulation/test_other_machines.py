@@ -13,6 +13,7 @@ from safetensors.torch import load_file
 from torch import nn
 
 from flobc import Examples, Splits, TorchTask, run
+from flobc.adapters.filesystem.stores import FileModels
 from flobc.chain.export import export_chain
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis
@@ -26,6 +27,7 @@ from flobc.model_export.proof import verify_model
 from flobc.ops.continuation import build_continuation
 from flobc.preparation.genesis_builder import validate_same_model
 from flobc.protocol.genesis import validate_genesis
+from flobc_validator.computed_tensors import ComputedTensors
 
 ROWS = np.random.default_rng(0).standard_normal((60, 4), np.float32)
 EXAMPLES = Examples(ROWS, (ROWS[:, 0] > 0).astype(int))
@@ -79,15 +81,29 @@ def test_an_export_has_the_chains_bytes(root, tmp_path):
         assert torch.equal(load_file(tmp_path / file)["table"], Model().table)
 
 
-def test_invalid_export_with_a_change_that_the_sketch_hides(root, tmp_path):
-    def build():
-        model = Model()
-        model.table[7, 1] += 0.008
-        return model
+def build_with_a_change_that_the_sketch_hides():
+    model = Model()
+    model.table[7, 1] += 0.008
+    return model
 
-    validate_same_model(build_task(build), load_genesis(root))
+
+def test_invalid_export_with_a_change_that_the_sketch_hides(root, tmp_path):
+    task = build_task(build_with_a_change_that_the_sketch_hides)
+    validate_same_model(task, load_genesis(root))
     with closing(open_chain(root)) as reader, pytest.raises(UsageError, match="frozen tensor table"):
-        export_folder(reader, tmp_path / "model", task=build_task(build))
+        export_folder(reader, tmp_path / "model", task=task)
+
+
+def test_a_validator_stops_at_a_change_that_the_sketch_hides_once_it_has_the_vector(root, tmp_path):
+    genesis = load_genesis(root)
+    ComputedTensors(build_task(error=1e-6), genesis, FileModels(root / "models")).check()
+
+    vectors = FileModels(tmp_path)
+    computed_tensors = ComputedTensors(build_task(build_with_a_change_that_the_sketch_hides), genesis, vectors)
+    computed_tensors.check()
+    vectors.put(genesis.computed_tensors, FileModels(root / "models").get(genesis.computed_tensors))
+    with pytest.raises(UsageError, match="frozen tensor table"):
+        computed_tensors.check()
 
 
 def test_invalid_export_without_the_chains_bytes(root, tmp_path):

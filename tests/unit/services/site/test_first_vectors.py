@@ -174,6 +174,15 @@ def test_invalid_chosen_table_that_arrives_after_the_consent(open_job, propose_t
         obtain_first_vectors(tmp_path / "input", tmp_path / "data", Source((), None, proposal.genesis), None)
 
 
+def test_invalid_table_with_the_digest_of_the_first_model(open_job, propose_table, tmp_path):
+    proposal = propose_table(np.copy)
+    genesis = replace(proposal.genesis, computed_tensors=proposal.genesis.initial_model)
+    open_job(replace(proposal, genesis=genesis, computed_tensors=b""))
+
+    with pytest.raises(DataError, match="frozen tensor table"):
+        obtain_first_vectors(tmp_path / "input", tmp_path / "data", Source((), None, genesis), None)
+
+
 def test_the_digest_of_a_table_that_no_chain_stores_is_said_to_be_unconfirmed(open_job, propose_table):
     check = open_job(propose_table(round_otherwise, is_stored=False, is_stored_here=False)).check()
     (note,) = (finding for finding in check.findings if finding.topic == "model")

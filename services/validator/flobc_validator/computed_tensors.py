@@ -1,0 +1,48 @@
+"""Compares a chain's computed tensors with the validator's own, before it certifies models with them (CHAIN-19)."""
+
+from __future__ import annotations
+
+from flobc.errors import DataError, TransientError, UsageError
+from flobc.learning.task_api.computed_tensors import find_false_tensor
+from flobc.learning.task_api.task import Task
+from flobc.ports.stores import ModelStore
+from flobc.protocol.genesis import Genesis
+
+
+class ComputedTensors:
+    """The chain's vector of computed tensors, as one scoring process knows it.
+
+    Args:
+        task: Computes the validator's own tensors.
+        genesis: Names the vector.
+        vectors: Fetches what the validator lacks and keeps it, so that every validator can serve the vector.
+    """
+
+    def __init__(self, task: Task, genesis: Genesis, vectors: ModelStore) -> None:
+        self._task = task
+        self._genesis = genesis
+        self._vectors = vectors
+        self._is_checked = not genesis.computed_tensors
+
+    def check(self) -> None:
+        """Fetch and compare the vector, unless that is done. If no validator sends it now, a later call tries again.
+
+        Raises:
+            UsageError: If a tensor in it lacks its digest, or is not close to the task's own.
+        """
+        if self._is_checked:
+            return
+
+        try:
+            vector = self._vectors.get(self._genesis.computed_tensors)
+        except (TransientError, DataError):
+            return
+        if vector is None:
+            return
+
+        if name := find_false_tensor(self._genesis.model, vector, self._task.model_info()):
+            raise UsageError(
+                f"The chain's frozen tensor {name} is not the one that its task computes here, so this validator does "
+                "not certify it; ask the maker of the genesis."
+            )
+        self._is_checked = True
