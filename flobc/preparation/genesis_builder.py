@@ -29,7 +29,7 @@ from flobc.learning.task_api.computed_tensors import pack_computed
 from flobc.learning.task_api.model_constants import (
     describe_disagreement,
     describe_uncompared,
-    list_doubts,
+    list_mismatch_warnings,
     list_model_constants,
 )
 from flobc.learning.task_api.model_digest import compute_model_digest
@@ -448,7 +448,7 @@ def validate_same_model(task: Task, genesis: Genesis) -> None:
     if disagreement:
         raise UsageError(disagreement)
 
-    for warning in list_doubts(task.name, dict(info.constants), chain_constants):
+    for warning in list_mismatch_warnings(task.name, dict(info.constants), chain_constants):
         logger.warning("%s", warning)
     if note := describe_uncompared(dict(info.constants), chain_constants):
         logger.info("%s", note)

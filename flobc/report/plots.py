@@ -228,10 +228,10 @@ def _make_room_for_misses(axes: Axes, *, has_values: bool) -> None:
 
 def _find_label_inches(labels: AxisLabels) -> float:
     """Return the height of the ticks' texts and the label below a panel. Slanted texts grow with their length."""
-    return 0.4 + (0.03 * max(map(len, labels.names)) if _are_slanted(labels.names) else 0)
+    return 0.4 + (0.03 * max(map(len, labels.names)) if _are_rotated(labels.names) else 0)
 
 
-def _are_slanted(names: Sequence[str]) -> bool:
+def _are_rotated(names: Sequence[str]) -> bool:
     """Return whether the ticks' texts would touch each other; a panel is about 70 letters wide."""
     return len(names) * max(map(len, names), default=0) > 60
 
@@ -269,7 +269,7 @@ def _draw_panel(axes: Axes, labels: AxisLabels, panel: Panel, names: Sequence[st
         axes.xaxis.set_major_locator(MaxNLocator(integer=True))
     if labels.names:
         places = range(len(labels.names))
-        if _are_slanted(labels.names):
+        if _are_rotated(labels.names):
             axes.set_xticks(places, labels.names, rotation=25, ha="right", rotation_mode="anchor")
         else:
             axes.set_xticks(places, labels.names)

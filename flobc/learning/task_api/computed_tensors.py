@@ -77,7 +77,7 @@ def unpack_computed(model: ModelSpec, vector: Vector) -> Iterator[tuple[TensorSp
         start += size_bytes + -size_bytes % 4
 
 
-def find_false_tensor(model: ModelSpec, vector: Vector, info: ModelInfo) -> str | None:
+def find_invalid_tensor(model: ModelSpec, vector: Vector, info: ModelInfo) -> str | None:
     """Return the name of a tensor in a chain's stored vector that lacks its digest or is not a party's own, or None.
 
     The maker of a genesis can list an honest sketch beside the digest of any tensor, and only the values show that.

@@ -92,7 +92,7 @@ def encode_outputs(layer: str, form: str, sums: Any) -> tuple[str, bytes]:
     return f"{_OUTPUTS}{layer} for {form}", np.asarray(sums, "<f4").tobytes()
 
 
-def list_other_outputs(own: Mapping[str, bytes], agreed: Mapping[str, bytes]) -> list[str]:
+def list_differing_layers(own: Mapping[str, bytes], agreed: Mapping[str, bytes]) -> list[str]:
     """Return the layers whose outputs differ by more than another processor explains, in the order of ``own``."""
     return [
         name.removeprefix(_OUTPUTS).rpartition(" for ")[0]
@@ -173,7 +173,7 @@ def describe_disagreement(
     return f"{party} has other values in {', '.join(differing_names[:4])} than the chain's model; {advice}."
 
 
-def list_doubts(script: str, own: Mapping[str, bytes], agreed: Mapping[str, bytes]) -> list[str]:
+def list_mismatch_warnings(script: str, own: Mapping[str, bytes], agreed: Mapping[str, bytes]) -> list[str]:
     """Compare a script's outputs, names of categories and number of steps with those where the chain was created.
 
     These only warn, because a device that computes in 16 bits or a list of other names can also cause a difference.
@@ -187,7 +187,7 @@ def list_doubts(script: str, own: Mapping[str, bytes], agreed: Mapping[str, byte
         A warning for each of the three that is known on both sides and differs.
     """
     differing_names = [name for name in own if name in agreed and own[name] != agreed[name]]
-    warnings = [describe_other_function(f"the copies of {script} at different sites", own, agreed)]
+    warnings = [describe_differing_outputs(f"the copies of {script} at different sites", own, agreed)]
 
     if places := [name.removeprefix(NAMES) for name in differing_names if name.startswith(NAMES)]:
         warnings.append(
@@ -203,9 +203,9 @@ def list_doubts(script: str, own: Mapping[str, bytes], agreed: Mapping[str, byte
     return [sentence for sentence in warnings if sentence]
 
 
-def describe_other_function(subjects: str, own: Mapping[str, bytes], agreed: Mapping[str, bytes]) -> str | None:
+def describe_differing_outputs(subjects: str, own: Mapping[str, bytes], agreed: Mapping[str, bytes]) -> str | None:
     """Return a warning if two models, which the sentence calls ``subjects``, have other outputs; otherwise None."""
-    layers = list_other_outputs(own, agreed)
+    layers = list_differing_layers(own, agreed)
     if not layers:
         return None
     return (

@@ -25,7 +25,7 @@ from flobc.learning.data.task_uri import ALL_WEIGHTS, ENCODING, TUNINGS, TaskUri
 from flobc.learning.frameworks.chat_templates import encode_chats, encode_question
 from flobc.learning.frameworks.huggingface import ADAPTER_TUNING, FINE_TUNING, Checkpoint, add_adapter
 from flobc.learning.frameworks.pytorch.batches import Batch, load_batch
-from flobc.learning.frameworks.pytorch.computed_tensors import find_other_tensor
+from flobc.learning.frameworks.pytorch.computed_tensors import find_differing_tensor
 from flobc.learning.frameworks.pytorch.determinism import own_randomness
 from flobc.learning.frameworks.pytorch.device import get_device
 from flobc.learning.frameworks.pytorch.distinct_tokens import computing_distinct_tokens
@@ -319,7 +319,7 @@ def _load_adapter(folder: Path, options: Mapping[str, Any]) -> Any:
     module = load_files(peft.AutoPeftModelForCausalLM, str(folder), **options)
     frozen = (each for each in model.tensors if each.kind == "frozen" and each.name != ENCODING)
     of_base = [each for each in frozen if not each.name.startswith(DIGEST_PREFIXES)]
-    if name := find_other_tensor(module, of_base, model.computed):
+    if name := find_differing_tensor(module, of_base, model.computed):
         raise UsageError(f"The base model {base} differs from the chain's in {name}; {advice}")
     return module
 

@@ -105,7 +105,7 @@ def publish_genesis(options: Sequence[str]) -> None:
     with tempfile.TemporaryDirectory() as folder:
         chain = _create(client, options, read_release_values(), Path(folder))
         _require_no_other_chain(models.parent, chain.entries["genesis"])
-        _hand_over(chain.genesis, Path(folder, "chain", "initial"), models)
+        _copy_first_vectors(chain.genesis, Path(folder, "chain", "initial"), models)
         if chain.operator is not None:
             ensure_invitation(client, chain.genesis, chain.operator, Path(folder))
     client.create("configmaps", os.environ["CHAIN"], chain.entries, chain.annotations, texts=chain.division_settings)
@@ -121,7 +121,7 @@ def _require_no_other_chain(volume: Path, genesis: bytes) -> None:
         )
 
 
-def _hand_over(genesis: Genesis, source: Path, target: Path) -> None:
+def _copy_first_vectors(genesis: Genesis, source: Path, target: Path) -> None:
     """Copy the chain's first vectors piece by piece to a validator's folder of models."""
     try:
         target.mkdir(exist_ok=True)

@@ -54,7 +54,7 @@ def obtain_first_vectors(inputs: Path, data: Path, source: Source, store: Path |
         for digest in source.genesis.first_vectors:
             vector = job.find_first_vector(digest)
             if vector is None:
-                vector = _fetch(source, digest)
+                vector = _fetch_vector(source, digest)
             if digest == source.genesis.initial_model:
                 job.require_announced(vector)
             if digest == source.genesis.computed_tensors:  # a proposer can state one digest for both
@@ -64,7 +64,7 @@ def obtain_first_vectors(inputs: Path, data: Path, source: Source, store: Path |
                 FileModels(store).put(digest, vector)
 
 
-def _fetch(source: Source, digest: bytes) -> Vector:
+def _fetch_vector(source: Source, digest: bytes) -> Vector:
     until_s = time.monotonic() + _WAIT_S
     with closing(BlobClient(list(source.validators), source.tls, genesis=source.genesis)) as client:
         while time.monotonic() < until_s:

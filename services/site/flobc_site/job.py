@@ -34,10 +34,10 @@ from flobc.learning.task_api.capabilities import DataDependentTask, PartitionedT
 from flobc.learning.task_api.computed_tensors import (
     are_sketches_close,
     compute_sketch,
-    find_false_tensor,
+    find_invalid_tensor,
     pack_computed,
 )
-from flobc.learning.task_api.model_constants import list_doubts, list_model_constants
+from flobc.learning.task_api.model_constants import list_mismatch_warnings, list_model_constants
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_spec import list_unconfirmed
 from flobc.learning.task_api.split_overlap import describe_overlap
@@ -292,7 +292,7 @@ class Job:
         """Check that the task builds the proposal's model, and try to export that model before any training."""
         validate_same_model(task, self._genesis)
         constants = dict(task.model_info().constants)
-        for warning in list_doubts(task.name, constants, list_model_constants(self._genesis.model)):
+        for warning in list_mismatch_warnings(task.name, constants, list_model_constants(self._genesis.model)):
             self._warn("training", warning)
         source = find_source(self.find_data(TRAIN), self._proposal.seed)
         rehearse_export(task, self._genesis.task, self._genesis.model, source)
@@ -450,7 +450,7 @@ class Job:
         Raises:
             DataError: If a tensor in it lacks its digest, or is not close to the task's own.
         """
-        if name := find_false_tensor(self._genesis.model, vector, self.task.model_info()):
+        if name := find_invalid_tensor(self._genesis.model, vector, self.task.model_info()):
             raise DataError(
                 f"The study's frozen tensor {name} is not the one that its task computes. The chain would certify it, "
                 "so this site does not take part; ask the proposer."

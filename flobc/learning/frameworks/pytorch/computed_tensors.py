@@ -58,11 +58,11 @@ def find_computed(module: nn.Module, frozen_names: list[str]) -> dict[str, Compu
     frozen = {name: state[name] for name in frozen_names if name in state}
     computed = dict(_sketch_changed_base(module, frozen))
 
-    read_ids = set(map(id, _list_read(module)))
+    loaded_ids = set(map(id, _iterate_loaded(module)))
     room_bytes = MAX_COMPUTED_BYTES
     for name, tensor in frozen.items():
         dtype = str(tensor.dtype).removeprefix("torch.")
-        is_exact = dtype not in STORED_DTYPES or id(tensor) in read_ids or name.endswith(_STATISTICS)
+        is_exact = dtype not in STORED_DTYPES or id(tensor) in loaded_ids or name.endswith(_STATISTICS)
         size_bytes = tensor.numel() * tensor.element_size()
         if is_exact or name in computed or size_bytes > room_bytes or not (whole := gather(tensor)).any():
             continue
@@ -76,7 +76,7 @@ def find_computed(module: nn.Module, frozen_names: list[str]) -> dict[str, Compu
     return computed
 
 
-def find_other_tensor(
+def find_differing_tensor(
     module: nn.Module, frozen: Sequence[TensorSpec], computed: Sequence[ComputedTensor]
 ) -> str | None:
     """Return the name of a chain's frozen tensor that a module lacks or has otherwise, but for rounding, or None."""
@@ -100,7 +100,7 @@ def find_other_tensor(
     return None
 
 
-def _list_read(module: nn.Module) -> Iterator[Tensor]:
+def _iterate_loaded(module: nn.Module) -> Iterator[Tensor]:
     """Yield the tensors that come from a checkpoint, as far as the module shows it."""
     backbone = getattr(module, "base_model") if _is_pretrained(module) else None  # noqa: B009 - a property of transformers
     if backbone is not None:  # a checkpoint often lacks the head and the pooler, which are then drawn at random
@@ -110,7 +110,7 @@ def _list_read(module: nn.Module) -> Iterator[Tensor]:
     # Judge each part alone, because a small one beside a large base may well be computed.
     for part in () if backbone is module else module.children():
         if any(map(_is_pretrained, part.modules())):
-            yield from _list_read(part)
+            yield from _iterate_loaded(part)
         elif has_large_base(part):
             yield from part.parameters()
 

@@ -200,7 +200,7 @@ class DatasetBatches:
             inputs = inputs.reshape(len(inputs), *self.shape)
 
         node_mask = find_mask(inputs, labels, self.examples.part)
-        device_inputs = move_tensors(map_tensors(inputs, self._round), self.device)
+        device_inputs = move_tensors(map_tensors(inputs, self._cast_floats), self.device)
         if node_mask is None:
             return Batch(device_inputs, self._convert_labels(labels, indices))
         mask = torch.from_numpy(node_mask)
@@ -227,7 +227,7 @@ class DatasetBatches:
         float_labels = map_tensors(labels, lambda tensor: tensor.float() if tensor.is_floating_point() else tensor)
         return NestedLabels(move_tensors(float_labels, self.device), len(indices), has_entry_per_example)
 
-    def _round(self, tensor: Tensor) -> Tensor:
+    def _cast_floats(self, tensor: Tensor) -> Tensor:
         return tensor.to(self.dtype) if tensor.is_floating_point() else tensor
 
 

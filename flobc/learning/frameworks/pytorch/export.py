@@ -25,7 +25,7 @@ from torch import Tensor, nn
 from flobc.errors import DataError, FlobcError, UsageError, describe_origin
 from flobc.host.process_pool import ProcessPool
 from flobc.learning.frameworks.pytorch.batches import Batch
-from flobc.learning.frameworks.pytorch.computed_tensors import find_other_tensor
+from flobc.learning.frameworks.pytorch.computed_tensors import find_differing_tensor
 from flobc.learning.frameworks.pytorch.device import get_device, set_device
 from flobc.learning.frameworks.pytorch.huggingface_export import SavedModel, check_folder, digest_files, save_model
 from flobc.learning.frameworks.pytorch.huggingface_files import (
@@ -83,7 +83,7 @@ def restore_module(module: nn.Module, spec: ModelSpec, vector: Vector) -> nn.Mod
             )
 
     frozen = [tensor for tensor in spec.tensors if tensor.kind == "frozen" and tensor.name in module_tensors]
-    if name := find_other_tensor(module, frozen, spec.computed):
+    if name := find_differing_tensor(module, frozen, spec.computed):
         raise UsageError(
             f"The frozen tensor {name} has other values here than on the chain; use the weights with which the chain "
             "was created."

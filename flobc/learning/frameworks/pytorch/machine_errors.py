@@ -11,16 +11,16 @@ import torch
 from flobc.errors import MachineError, describe_origin
 
 _NO_MEMORY = re.compile(r"out of memory|can't allocate memory|ALLOC_FAILED")
-_OF_DEVICE = re.compile(
+_DEVICE_ERROR = re.compile(
     r"CUDA (driver )?error|cuDNN error|(CUDNN|CUBLAS|CUSOLVER|CUSPARSE)_STATUS|NCCL error|NVIDIA driver"
 )
 """torch raises a plain RuntimeError for most of these, so only the text tells."""
-_OF_DATA = "device-side assert"
+_DATA_ERROR = "device-side assert"
 """A GPU reports an index out of range in this way, such as a label or a token that is too large."""
 _FETCHING_LIBRARIES = frozenset({"huggingface_hub", "kernels", "urllib", "urllib3", "httpx"})
 
 
-def raise_if_of_machine(name: str, error: Exception) -> None:
+def raise_if_machine_error(name: str, error: Exception) -> None:
     """Raise MachineError if a device or a library has caused an error of the task ``name``."""
     for cause in _list_causes(error):
         if problem := _describe(cause):
@@ -41,7 +41,7 @@ def _describe(error: BaseException) -> tuple[str, str] | None:
     text = str(error)
     if isinstance(error, MemoryError | torch.OutOfMemoryError) or _NO_MEMORY.search(text):
         return "the device has too little memory", "use smaller batches or fewer workers, or a larger device"
-    if _OF_DEVICE.search(text) and _OF_DATA not in text:
+    if _DEVICE_ERROR.search(text) and _DATA_ERROR not in text:
         return "the GPU has failed", "check that it and its driver suit this torch (`flobc docs install`)"
     if isinstance(error, ImportError):
         return "a library is missing or broken", "install it on this machine"

@@ -110,7 +110,9 @@ def observe(module: nn.Module, run: Run) -> Behaviour:
 
     ModuleState(module, state_tensors).seed_generators(CHECK_SEED)
     with own_randomness(CHECK_SEED), torch.no_grad():
-        flat_outputs = [view_as_floats(tensor.detach()).reshape(-1) for tensor in list_tensors(run(module.eval()))]
+        flat_outputs = [
+            view_as_floats(tensor.detach()).reshape(-1) for tensor in iterate_output_tensors(run(module.eval()))
+        ]
 
     output_samples = [tensor[:: len(tensor) // _KEPT_OUTPUTS + 1].cpu().double().numpy() for tensor in flat_outputs]
     outputs = np.nan_to_num(np.concatenate([np.empty(0), *output_samples]), posinf=0, neginf=0)
@@ -127,15 +129,15 @@ def move_weights(module: nn.Module) -> nn.Module:
     return module
 
 
-def list_tensors(outputs: Any) -> Iterator[Tensor]:
+def iterate_output_tensors(outputs: Any) -> Iterator[Tensor]:
     """Yield the tensors in a module's outputs, also those inside containers and distributions."""
     if isinstance(outputs, Tensor):
         yield outputs.to_dense()
     elif isinstance(outputs, Mapping | list | tuple):
         for each in outputs.values() if isinstance(outputs, Mapping) else outputs:
-            yield from list_tensors(each)
+            yield from iterate_output_tensors(each)
     elif dataclasses.is_dataclass(outputs) or isinstance(outputs, torch.distributions.Distribution):
-        yield from list_tensors(getattr(outputs, "__dict__", {}))
+        yield from iterate_output_tensors(getattr(outputs, "__dict__", {}))
 
 
 def _list_constants(name: str, value: Any, skipped_ids: set[int]) -> Iterator[tuple[str, object]]:

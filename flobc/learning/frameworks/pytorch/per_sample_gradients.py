@@ -26,7 +26,7 @@ from flobc.errors import DataError, UsageError, describe_origin
 from flobc.learning.frameworks.pytorch.batches import Batch, BatchSource, Inputs
 from flobc.learning.frameworks.pytorch.dataset_batches import DatasetBatches, is_repeatable
 from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule
-from flobc.learning.frameworks.pytorch.machine_errors import raise_if_of_machine
+from flobc.learning.frameworks.pytorch.machine_errors import raise_if_machine_error
 from flobc.learning.frameworks.pytorch.model_factory import view_as_floats
 from flobc.learning.frameworks.pytorch.model_probe import ModelTraits
 from flobc.learning.frameworks.pytorch.nested_labels import require_tensor
@@ -100,7 +100,7 @@ class PerSampleGradients:
                 None if self.traits.draws_evaluation else _to_array(self._differentiate(replica, vector, batch))[0]
             )
         except (DataError, RuntimeError, ValueError, TypeError, IndexError) as error:
-            raise_if_of_machine(self.name, error)
+            raise_if_machine_error(self.name, error)
             raise UsageError(
                 f"{self.name} cannot train with differential privacy, because its model or loss fails on a batch of "
                 f"one example ({describe_origin(error)}). Let it treat each example by itself."

@@ -15,7 +15,7 @@ import numpy as np
 from flobc.errors import DataError, FlobcError, UsageError, describe_origin
 from flobc.learning.frameworks.pytorch.dataset_batches import is_repeatable
 from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule
-from flobc.learning.frameworks.pytorch.machine_errors import raise_if_of_machine
+from flobc.learning.frameworks.pytorch.machine_errors import raise_if_machine_error
 from flobc.learning.frameworks.pytorch.model_probe import ModelTraits
 from flobc.learning.task_api.task import DatasetExamples, Examples, ModelInfo, TrainSettings, Vector, describe_features
 
@@ -38,7 +38,7 @@ def explaining_errors(name: str, examples: Examples) -> Iterator[None]:
     except FlobcError:
         raise
     except Exception as error:  # torch or the user's own model may raise anything
-        raise_if_of_machine(name, error)
+        raise_if_machine_error(name, error)
         raise DataError(
             f"{name} cannot use {_describe_examples(examples)} ({describe_origin(error)}). Check that "
             "data, model, loss and attacks fit together."

@@ -73,7 +73,7 @@ class _Hooks:
                 evaluate=partial(_validate, import_module(self._package), trainer, loader),
                 step=ValidationStep(partial(_read_first_batch, loader), partial(_run_step, trainer)),
                 training_data=trainer.train_dataloader
-                if _has_examples(trainer.train_dataloader, examples)
+                if _are_items_examples(trainer.train_dataloader, examples)
                 else examples,
                 validation_data=loader,
                 length=trainer.estimated_stepping_batches,
@@ -90,7 +90,7 @@ class _Hooks:
             self._exchange.count_step()
 
 
-def _has_examples(loader: Any, num_examples: int) -> bool:
+def _are_items_examples(loader: Any, num_examples: int) -> bool:
     """Return whether a loader's items may be the examples, which they are not if the script counts more.
 
     An item may be a whole series, from which the model cuts windows for training and others for validation.

@@ -26,7 +26,7 @@ from flobc.learning.frameworks.pytorch.determinism import own_randomness
 from flobc.learning.frameworks.pytorch.huggingface_files import build_probe_inputs
 from flobc.learning.frameworks.pytorch.model_factory import is_of_keras
 from flobc.learning.frameworks.pytorch.model_probe import list_marks
-from flobc.learning.frameworks.pytorch.output_comparison import list_tensors
+from flobc.learning.frameworks.pytorch.output_comparison import iterate_output_tensors
 from flobc.learning.frameworks.pytorch.placement import is_distributed
 from flobc.learning.frameworks.script.batches import count_batch, move_batch
 from flobc.learning.frameworks.script.keras_models import KerasModule, name_layers
@@ -78,11 +78,11 @@ def list_seeded_outputs(module: nn.Module, step: ValidationStep) -> tuple[dict[s
     except Exception as error:  # the script's own loader runs here; its validation reports a real fault
         return {}, f"no seeded batch can be built ({_describe_error(error)})"
 
-    first, problem = _record(module, step, batch, seed=0)
+    first, problem = _record_outputs(module, step, batch, seed=0)
     if not _feeds_only_batch(module, step, batch):
         return {}, problem or "the model's inputs do not seem to come from the validation batch alone"
 
-    second, _ = _record(module, step, batch, seed=1)
+    second, _ = _record_outputs(module, step, batch, seed=1)
     names = [name for name in first if name in second and np.array_equal(first[name], second[name])]
     if random_names := [name for name in first if name not in names]:
         problem = problem or f"those of {random_names[0]} are random"
@@ -111,8 +111,8 @@ def list_probe_outputs(module: Any) -> tuple[dict[str, bytes], str]:
     def run(_: None) -> None:
         inputs = move_batch(build_probe_inputs(module), next(module.parameters()).device)
         # The class's method lacks the mixed precision that accelerate adds to an object.
-        first_output = next(list_tensors(type(module).forward(module, **inputs)))
-        sums.append(_sum([first_output.detach().reshape(-1)]))
+        first_output = next(iterate_output_tensors(type(module).forward(module, **inputs)))
+        sums.append(_compute_sums([first_output.detach().reshape(-1)]))
 
     for seed in (0, 1):
         if problem := _run_step(module, ValidationStep(lambda: None, run), None, seed):
@@ -136,7 +136,7 @@ def initialise_layers(module: nn.Module, step: ValidationStep) -> list[str]:
     except Exception:  # ``list_seeded_outputs`` reports this
         return []
 
-    _record(module, step, batch, seed=0)
+    _record_outputs(module, step, batch, seed=0)
     return [name for name, flag in list_marks(module).items() if name in flags and not torch.equal(flag, flags[name])]
 
 
@@ -172,14 +172,14 @@ def build_seeded_batch(batch: Any, seed: int = _SEED) -> tuple[Any, str]:
 
         shape = (_NUM_EXAMPLES, *part.shape[1:]) if part.shape[:1] == (num_examples,) else tuple(part.shape)
         forms.append((shape, str(part.dtype)))
-        values = _draw(generator, shape, str(part.dtype))
+        values = _draw_values(generator, shape, str(part.dtype))
         return torch.as_tensor(values).to(part) if isinstance(part, Tensor) else values.astype(part.dtype)
 
     seeded_batch = replace(batch)
     return seeded_batch, digest_text(repr(forms)).hex()[:8]
 
 
-def _draw(generator: np.random.Generator, shape: tuple[int, ...], dtype: str) -> npt.NDArray[Any]:
+def _draw_values(generator: np.random.Generator, shape: tuple[int, ...], dtype: str) -> npt.NDArray[Any]:
     if dtype.endswith("uint8"):  # pixels
         return generator.integers(_BYTE_VALUES, size=shape)
     if "int" in dtype:
@@ -209,7 +209,7 @@ def _read_first_inputs(module: nn.Module, step: ValidationStep, batch: Any) -> l
     inputs: list[Tensor] = []
 
     def note(_layer: nn.Module, arguments: Any, named_arguments: Any) -> None:
-        inputs.extend(list_tensors((arguments, named_arguments)))
+        inputs.extend(iterate_output_tensors((arguments, named_arguments)))
         raise StepFinishedError
 
     def forward(*arguments: Any, **named_arguments: Any) -> None:
@@ -228,7 +228,7 @@ def _get_root(module: nn.Module) -> nn.Module:
     return root
 
 
-def _record(module: nn.Module, step: ValidationStep, batch: Any, seed: int) -> tuple[dict[str, Sums], str]:
+def _record_outputs(module: nn.Module, step: ValidationStep, batch: Any, seed: int) -> tuple[dict[str, Sums], str]:
     """Run the step. Return the sums of each layer's first output, in the order of their ends, and why it has failed."""
     root = _get_root(module)
     names = name_layers(root) if is_of_keras(root) else {id(layer): path for path, layer in root.named_modules()}
@@ -237,9 +237,9 @@ def _record(module: nn.Module, step: ValidationStep, batch: Any, seed: int) -> t
     def note(layer: nn.Module, _inputs: Any, outputs: Any) -> None:
         # A loss may have a site's own class weights, which change no prediction.
         if id(layer) in names and not _is_loss_or_metric(layer):
-            values = [each.detach().reshape(-1) for each in list_tensors(outputs) if each.is_floating_point()]
+            values = [each.detach().reshape(-1) for each in iterate_output_tensors(outputs) if each.is_floating_point()]
             if values:
-                sums.setdefault(names[id(layer)] or _WHOLE_MODEL, _sum(values))
+                sums.setdefault(names[id(layer)] or _WHOLE_MODEL, _compute_sums(values))
         if layer is root:
             raise StepFinishedError
 
@@ -282,7 +282,7 @@ def _is_loss_or_metric(layer: nn.Module) -> bool:
     return any(kind.__name__.endswith(("Loss", "Metric")) for kind in type(layer).__mro__)
 
 
-def _sum(outputs: list[Tensor]) -> Sums:
+def _compute_sums(outputs: list[Tensor]) -> Sums:
     """Return sums of all outputs with seeded factors, (NUM_SUMS,). A change of any output changes each of them."""
     values = np.concatenate([each.cpu().double().numpy() for each in outputs])
     values = np.arcsinh(np.nan_to_num(values, posinf=0, neginf=0))  # so that a huge number does not hide the others

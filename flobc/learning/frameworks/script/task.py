@@ -46,13 +46,13 @@ from flobc.learning.frameworks.script.rehearsal import (
 from flobc.learning.task_api.capabilities import Suggestions
 from flobc.learning.task_api.model_constants import (
     SAME_CLOCK,
+    describe_differing_outputs,
     describe_disagreement,
-    describe_other_function,
     describe_uncompared,
     has_outputs,
-    list_doubts,
+    list_differing_layers,
+    list_mismatch_warnings,
     list_model_constants,
-    list_other_outputs,
 )
 from flobc.learning.task_api.model_files import describe_other_file, find_other_file
 from flobc.learning.task_api.model_spec import build_model_spec, find_difference
@@ -341,7 +341,7 @@ class ScriptTask:
 
         reseeded_description, _ = self._seed_by_parameter()
         has_same_weights = reseeded_description.tensors == description.tensors  # frozen ones may be random too
-        layers = list_other_outputs(description.shared, reseeded_description.shared)
+        layers = list_differing_layers(description.shared, reseeded_description.shared)
         if layers and has_same_weights:
             logger.warning(
                 "An export of %s will be incomplete: with another seed, the same weights give other outputs, first in "
@@ -603,7 +603,7 @@ class ScriptTask:
         description = self._describe()
         agreed_constants = list_model_constants(model)
         subjects = f"the model that {self.name} builds for this export and the chain's model"
-        if sentence := describe_other_function(subjects, description.shared, agreed_constants):
+        if sentence := describe_differing_outputs(subjects, description.shared, agreed_constants):
             limitations.append(sentence)
             self._warn_once(sentence)
         if note := self._uncompared_note or describe_uncompared(description.shared, agreed_constants):
@@ -793,7 +793,7 @@ class ScriptTask:
             )
 
         # This comes last, because each of the differences above also changes the outputs.
-        for sentence in list_doubts(self.name, description.shared, agreed_constants):
+        for sentence in list_mismatch_warnings(self.name, description.shared, agreed_constants):
             self._warn_once(sentence)
 
     def _start(self, node: _Node, seeding: Seeding) -> tuple[ScriptProcess, Description]:

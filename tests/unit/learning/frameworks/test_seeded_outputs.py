@@ -18,7 +18,7 @@ from flobc.learning.frameworks.script.category_names import digest_category_name
 from flobc.learning.frameworks.script.ranks import Ranks
 from flobc.learning.frameworks.script.seeded_outputs import ValidationStep, build_seeded_batch, list_seeded_outputs
 from flobc.learning.frameworks.script.weights import Weights
-from flobc.learning.task_api.model_constants import describe_uncompared, has_outputs, list_other_outputs
+from flobc.learning.task_api.model_constants import describe_uncompared, has_outputs, list_differing_layers
 
 
 class Apply(nn.Module):
@@ -44,7 +44,7 @@ def test_neither_data_nor_weights_nor_rounding_count():
     theirs = observe(lambda rows: rows * (1 + 1e-6), num_rows=3, depth=30)
     assert 8 < len(ours) <= 16
     assert ours.keys() == theirs.keys()
-    assert list_other_outputs(ours, theirs) == []
+    assert list_differing_layers(ours, theirs) == []
 
 
 @pytest.mark.parametrize("place", [0, 4, 89])
@@ -52,7 +52,7 @@ def test_a_constant_in_a_closure_shows_at_its_layer_or_soon_after(place):
     shift = torch.tensor([0, 0, 0.2, 0])
     ours = observe(lambda rows: rows, depth=30, place=place)
     theirs = observe(lambda rows: rows - shift, depth=30, place=place)
-    assert list_other_outputs(ours, theirs)[0] in (str(place), "the model")
+    assert list_differing_layers(ours, theirs)[0] in (str(place), "the model")
 
 
 def test_a_step_that_calls_forward_directly_shows_the_models_last_operation():
@@ -69,7 +69,7 @@ def test_a_step_that_calls_forward_directly_shows_the_models_last_operation():
         assert "forward" not in vars(model)
         return outputs
 
-    assert list_other_outputs(probe(2), probe(3)) == ["the model"]
+    assert list_differing_layers(probe(2), probe(3)) == ["the model"]
     assert probe(2, torch.rand(1)) == {}, "a site's own values enter no output"
 
 
