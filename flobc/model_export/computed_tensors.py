@@ -1,4 +1,4 @@
-"""Give an export the chain's own bytes of the frozen tensors that this machine computes a little otherwise."""
+"""Give an export the chain's own bytes of the frozen tensors that this machine rounds differently."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ def list_replacements(reader: ChainReader, task: Task) -> list[Replacement]:
     model = reader.genesis.model
     if not model.stored_tensors:
         return []
+
     built = {tensor.name: tensor for tensor in task.model_info().tensors if tensor.values}
     differing_names = {
         each.name for each in model.stored_tensors if each.name in built and built[each.name].digest != each.digest

@@ -93,9 +93,13 @@ def build_continuation(reader: ChainReader) -> Continuation:
 
 
 def _read_computed(reader: ChainReader) -> Vector | None:
+    """Return the vector with the chain's computed tensors, or None if the model has none."""
     digest = reader.genesis.computed_tensors
-    vector = reader.model(digest) if digest else None
-    if digest and (vector is None or compute_model_digest(vector, reader.genesis.model.chunk_size) != digest):
+    if not digest:
+        return None
+
+    vector = reader.model(digest)
+    if vector is None or compute_model_digest(vector, reader.genesis.model.chunk_size) != digest:
         raise DataError(f"The model's computed tensors are missing or damaged in {reader.name}; choose another copy.")
     return vector
 

@@ -44,7 +44,10 @@ SCORE_ONE = 1_000_000
 MAX_COMPUTED_BYTES = 1 << 27
 """Largest size of the computed tensors that a chain stores. A table of 32,768 positions and 1,024 sines fits."""
 STORED_DTYPES = {
-    **{dtype: dtype for dtype in ("bfloat16", "float16", "float32", "float64")},
+    "bfloat16": "bfloat16",
+    "float16": "float16",
+    "float32": "float32",
+    "float64": "float64",
     "complex64": "float32",
     "complex128": "float64",
 }
@@ -91,8 +94,8 @@ class ComputedTensor:
 
 
 def count_stored_bytes(tensor: TensorSpec) -> int:
-    """Return the size of a tensor whose type is among ``STORED_DTYPES``."""
-    bits = int(STORED_DTYPES[tensor.dtype][-2:])
+    """Return the size in bytes of a tensor whose type is among ``STORED_DTYPES``."""
+    bits = int(STORED_DTYPES[tensor.dtype][-2:])  # the name of each real type ends with its width
     return prod(tensor.shape) * bits // 8
 
 

@@ -208,10 +208,11 @@ def _round(values: Vector, dtype: str) -> bytes:
 
 
 def replace_tensors(stream: IO[bytes], replacements: Iterable[Replacement]) -> None:
-    """Overwrite tensors in a valid safetensors file, which is open for reading and writing."""
+    """Overwrite tensors in a valid safetensors file, which is open at its start for reading and writing."""
     values_by_digest = dict(replacements)
-    if not values_by_digest:
+    if not values_by_digest:  # hashing would read the whole file for nothing
         return
+
     for _, digest, start in _hash_tensors(stream):
         if digest in values_by_digest:
             stream.seek(start)
@@ -236,8 +237,10 @@ def _read_digests(folder: Path) -> Iterator[tuple[str, str, bytes]]:
 
 def _hash_tensors(stream: IO[bytes]) -> Iterator[tuple[str, bytes, int]]:
     """Yield the name, the digest and the offset of each tensor in a valid safetensors file."""
-    header = json.loads(stream.read(int.from_bytes(stream.read(8), "little")))
+    header_bytes = int.from_bytes(stream.read(8), "little")
+    header = json.loads(stream.read(header_bytes))
     data_start = stream.tell()
+
     for name in sorted(header.keys() - {"__metadata__"}):
         header_entry = header[name]
         dtype = _DTYPES.get(header_entry["dtype"], header_entry["dtype"])

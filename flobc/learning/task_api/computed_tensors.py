@@ -16,6 +16,7 @@ import numpy.typing as npt
 from flobc.learning.task_api.task import ModelInfo, Vector, compute_tensor_digest
 from flobc.learning.task_api.tolerance import are_close
 from flobc.protocol.genesis import STORED_DTYPES, ModelSpec, TensorSpec, count_stored_bytes
+from flobc.protocol.parameter_fields import divide_up
 
 _SKETCH_SIZE = 128
 """With 512 bytes for each tensor, the genesis of a model with a thousand still fits into a proposal."""
@@ -29,7 +30,9 @@ def compute_sketch(values: npt.NDArray[np.floating]) -> bytes:
     Up to 128 numbers are their own sketch, except for the signs. The source is Charikar et al., 2002.
     """
     flat = values.reshape(-1)
-    block_size = min(_BLOCK_ROWS * _SKETCH_SIZE, flat.size + -flat.size % _SKETCH_SIZE)
+    num_rows = min(_BLOCK_ROWS, divide_up(flat.size, _SKETCH_SIZE))
+    block_size = num_rows * _SKETCH_SIZE
+
     # NumPy keeps the raw stream of a bit generator the same in all versions, but not the numbers of its distributions.
     signs = np.where(np.random.PCG64(0).random_raw(block_size) & np.uint64(1), 1.0, -1.0)
 
@@ -61,9 +64,19 @@ def are_values_close(tensor: TensorSpec, received: bytes, built: bytes) -> bool:
     return are_close(decode_values(received, dtype), decode_values(built, dtype), dtype=dtype)
 
 
+def count_padded_bytes(size_bytes: int) -> int:
+    """Return the bytes that a tensor takes in the stored vector, where it is padded to whole float32 coordinates."""
+    return 4 * divide_up(size_bytes, 4)
+
+
 def pack_computed(info: ModelInfo) -> Vector | None:
-    """Return the bytes of a model's computed tensors as the vector that a chain stores, or None if it has none."""
-    parts = [tensor.values + bytes(-len(tensor.values) % 4) for tensor in info.tensors if tensor.values]
+    """Return the bytes of a model's computed tensors as the vector that a chain stores, or None if it has none.
+
+    The vector is float32 of shape (stored_size,), but only its bytes have a meaning.
+    """
+    parts = [
+        tensor.values.ljust(count_padded_bytes(len(tensor.values)), b"\0") for tensor in info.tensors if tensor.values
+    ]
     return np.frombuffer(b"".join(parts), "<f4") if parts else None
 
 
@@ -74,21 +87,30 @@ def unpack_computed(model: ModelSpec, vector: Vector) -> Iterator[tuple[TensorSp
     for tensor in model.stored_tensors:
         size_bytes = count_stored_bytes(tensor)
         yield tensor, bytes(data[start : start + size_bytes])
-        start += size_bytes + -size_bytes % 4
+        start += count_padded_bytes(size_bytes)
 
 
 def find_invalid_tensor(model: ModelSpec, vector: Vector, info: ModelInfo) -> str | None:
-    """Return the name of a tensor in a chain's stored vector that lacks its digest or is not a party's own, or None.
+    """Check the values of a chain's computed tensors against their digests, and against a party's own values.
 
     The maker of a genesis can list an honest sketch beside the digest of any tensor, and only the values show that.
+
+    Args:
+        model: The chain's model.
+        vector: The chain's computed tensors from ``pack_computed``, of shape (model.stored_size,).
+        info: The model that the party has built.
+
+    Returns:
+        The name of the first tensor that fails a check, or None.
     """
-    built = {tensor.name: tensor.values for tensor in info.tensors if tensor.values}
+    own_values = {tensor.name: tensor.values for tensor in info.tensors if tensor.values}
     own_digests = {tensor.name: tensor.digest for tensor in info.tensors}
+
     for tensor, values in unpack_computed(model, vector):
         if compute_tensor_digest(tensor.dtype, tensor.shape, values) != tensor.digest:
             return tensor.name
-
-        is_equal = own_digests.get(tensor.name) == tensor.digest
-        if not (is_equal or (tensor.name in built and are_values_close(tensor, values, built[tensor.name]))):
+        if own_digests.get(tensor.name) == tensor.digest:
+            continue
+        if tensor.name not in own_values or not are_values_close(tensor, values, own_values[tensor.name]):
             return tensor.name
     return None

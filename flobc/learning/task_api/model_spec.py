@@ -37,34 +37,51 @@ def build_model_spec(info: ModelInfo, chunk_size: int) -> ModelSpec:
 
 
 def find_difference(local: ModelSpec, agreed: ModelSpec) -> tuple[TensorSpec | None, TensorSpec | None] | None:
-    """Return the first entries in which a party's model is not the chain's, or None if it is (CHAIN-19).
+    """Compare a party's model with the chain's (CHAIN-19).
 
-    An entry is None if that model has fewer. Constants are left out, and computed tensors need only be close.
+    Constants are not compared, and computed tensors may differ by rounding.
+
+    Returns:
+        The first pair of entries that differ, the local one first, or None if the models match. An entry is None if
+        its model has fewer entries.
     """
     local_computed = {tensor.name: tensor for tensor in local.computed}
     agreed_computed = {tensor.name: tensor for tensor in agreed.computed}
 
-    def is_alike(own: TensorSpec, other: TensorSpec) -> bool:
-        if own.name != other.name or own.name not in local_computed or own.name not in agreed_computed:
-            return own == other
+    for local_tensor, agreed_tensor in zip_longest(list_without_constants(local), list_without_constants(agreed)):
+        if local_tensor is None or agreed_tensor is None or local_tensor.name != agreed_tensor.name:
+            return local_tensor, agreed_tensor
 
-        built, listed = local_computed[own.name], agreed_computed[own.name]
-        if built.is_stored != listed.is_stored:  # only the stored values tie a digest to its sketch
-            return False
-
-        # The sketch of a quantised weight covers its scales, so it counts even if the digests are equal. One of the
-        # scales is a text, whose length varies.
-        has_same_form = replace(own, digest=other.digest) == other or not built.sketch
-        return has_same_form and are_sketches_close(listed.sketch, built.sketch, own.dtype)
-
-    for own, other in zip_longest(list_without_constants(local), list_without_constants(agreed)):
-        if not (own and other and is_alike(own, other)):
-            return own, other
+        name = local_tensor.name
+        if name in local_computed and name in agreed_computed:
+            is_same = _is_same_computed(local_tensor, agreed_tensor, local_computed[name], agreed_computed[name])
+        else:
+            is_same = local_tensor == agreed_tensor
+        if not is_same:
+            return local_tensor, agreed_tensor
     return None
 
 
+def _is_same_computed(
+    local: TensorSpec, agreed: TensorSpec, local_computed: ComputedTensor, agreed_computed: ComputedTensor
+) -> bool:
+    """Return whether two descriptions of a computed tensor differ only by rounding."""
+    if local_computed.is_stored != agreed_computed.is_stored:  # only the stored values tie a digest to its sketch
+        return False
+
+    # The scales of a quantised weight have no sketch. One of them is a text, so its shape may differ too.
+    if local_computed.sketch and replace(local, digest=agreed.digest) != agreed:
+        return False
+
+    # The sketch of a quantised weight covers its scales, so it counts even if the digests are equal.
+    return are_sketches_close(agreed_computed.sketch, local_computed.sketch, local.dtype)
+
+
 def list_unconfirmed(info: ModelInfo, agreed: ModelSpec) -> list[str]:
-    """Return the computed tensors whose digests a party cannot confirm: it has other bytes, and the chain has none."""
+    """Return the names of the computed tensors whose digests a party cannot confirm.
+
+    The party computes different bytes for these tensors, and the chain does not store their values.
+    """
     own_digests = {tensor.name: tensor.digest for tensor in info.tensors}
     unstored_names = {tensor.name for tensor in agreed.computed if not tensor.is_stored}
     return [
@@ -76,8 +93,8 @@ def list_unconfirmed(info: ModelInfo, agreed: ModelSpec) -> list[str]:
 
 def is_same_model(local: ModelSpec, earlier: ModelSpec) -> bool:
     """Return whether two chains have the same model, although other machines may have described it."""
-    is_laid_out_alike = local.chunk_size == earlier.chunk_size and find_difference(local, earlier) is None
-    return is_laid_out_alike and have_same_constants(local, earlier)
+    has_same_layout = local.chunk_size == earlier.chunk_size and find_difference(local, earlier) is None
+    return has_same_layout and have_same_constants(local, earlier)
 
 
 def list_without_constants(model: ModelSpec) -> list[TensorSpec]:

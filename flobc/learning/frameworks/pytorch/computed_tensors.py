@@ -26,7 +26,12 @@ from flobc.learning.frameworks.pytorch.huggingface_files import (
 )
 from flobc.learning.frameworks.pytorch.model_factory import compute_digest, has_large_base
 from flobc.learning.frameworks.pytorch.placement import gather
-from flobc.learning.task_api.computed_tensors import are_sketches_close, compute_sketch, decode_values
+from flobc.learning.task_api.computed_tensors import (
+    are_sketches_close,
+    compute_sketch,
+    count_padded_bytes,
+    decode_values,
+)
 from flobc.learning.task_api.task import ModelInfo
 from flobc.protocol.genesis import MAX_COMPUTED_BYTES, STORED_DTYPES, ComputedTensor, TensorSpec
 
@@ -42,15 +47,19 @@ class Computed(NamedTuple):
 
 def describe_computed(module: nn.Module, info: ModelInfo) -> ModelInfo:
     """Return ``info`` with the sketches and values of those frozen tensors that the module has computed."""
-    computed = find_computed(module, [tensor.name for tensor in info.tensors if tensor.kind == "frozen"])
-    tensors = (
-        replace(each, **computed[each.name]._asdict()) if each.name in computed else each for each in info.tensors
-    )
+    frozen_names = [tensor.name for tensor in info.tensors if tensor.kind == "frozen"]
+    computed = find_computed(module, frozen_names)
+
+    tensors = list(info.tensors)
+    for index, tensor in enumerate(info.tensors):
+        if tensor.name in computed:
+            sketch, values = computed[tensor.name]
+            tensors[index] = replace(tensor, sketch=sketch, values=values)
     return replace(info, tensors=tuple(tensors))
 
 
 def find_computed(module: nn.Module, frozen_names: list[str]) -> dict[str, Computed]:
-    """Return the computed ones of these frozen tensors, by their names in the state dict.
+    """Return those of the frozen tensors that the module has computed, by their names in the state dict.
 
     If the module is sharded, all ranks must call this.
     """
@@ -64,22 +73,33 @@ def find_computed(module: nn.Module, frozen_names: list[str]) -> dict[str, Compu
         dtype = str(tensor.dtype).removeprefix("torch.")
         is_exact = dtype not in STORED_DTYPES or id(tensor) in loaded_ids or name.endswith(_STATISTICS)
         size_bytes = tensor.numel() * tensor.element_size()
-        if is_exact or name in computed or size_bytes > room_bytes or not (whole := gather(tensor)).any():
+        if is_exact or name in computed or size_bytes > room_bytes:
             continue
 
-        room_bytes -= size_bytes + -size_bytes % 4
-        real = torch.view_as_real(whole.resolve_conj()) if whole.is_complex() else whole
-        values = real.contiguous().reshape(-1).view(torch.uint8).numpy().tobytes()
-        # On the logarithmic scale, a mask's huge numbers do not hide the others.
-        numbers = np.nan_to_num(decode_values(values, STORED_DTYPES[dtype]).astype(np.float64))
-        computed[name] = Computed(compute_sketch(np.arcsinh(numbers)), values)
+        whole = gather(tensor)
+        if whole.any():  # zeros are exact too
+            computed[name] = _sketch_with_values(whole, STORED_DTYPES[dtype])
+            room_bytes -= count_padded_bytes(size_bytes)
     return computed
+
+
+def _sketch_with_values(tensor: Tensor, real_dtype: str) -> Computed:
+    """Return the sketch and the bytes of a tensor on the CPU. A complex number counts as two of ``real_dtype``."""
+    real = torch.view_as_real(tensor.resolve_conj()) if tensor.is_complex() else tensor
+    values = real.contiguous().reshape(-1).view(torch.uint8).numpy().tobytes()
+
+    # On the logarithmic scale, a mask's huge numbers do not hide the others.
+    numbers = np.nan_to_num(decode_values(values, real_dtype).astype(np.float64))
+    return Computed(compute_sketch(np.arcsinh(numbers)), values)
 
 
 def find_differing_tensor(
     module: nn.Module, frozen: Sequence[TensorSpec], computed: Sequence[ComputedTensor]
 ) -> str | None:
-    """Return the name of a chain's frozen tensor that a module lacks or has otherwise, but for rounding, or None."""
+    """Return the name of the first of a chain's ``frozen`` tensors that is missing or different in a module, or None.
+
+    The tensors in ``computed`` may differ by rounding.
+    """
     state = module.state_dict()
     differing = {
         each.name for each in frozen if each.name not in state or compute_digest(state[each.name]) != each.digest
@@ -90,12 +110,11 @@ def find_differing_tensor(
     for tensor in frozen:
         name = tensor.name
         # The sketch of a quantised weight covers its scales, so it counts even if the digests are equal.
-        is_alike = (
-            are_sketches_close(sketches[name], built[name].sketch, tensor.dtype)
-            if name in sketches
-            else name not in differing
-        )
-        if not is_alike:
+        if name in sketches:
+            is_same = are_sketches_close(sketches[name], built[name].sketch, tensor.dtype)
+        else:
+            is_same = name not in differing
+        if not is_same:
             return name
     return None
 
@@ -106,9 +125,11 @@ def _iterate_loaded(module: nn.Module) -> Iterator[Tensor]:
     if backbone is not None:  # a checkpoint often lacks the head and the pooler, which are then drawn at random
         tensors = chain(backbone.named_parameters(), backbone.named_buffers())
         yield from (tensor for name, tensor in tensors if not name.startswith("pooler."))
+    if backbone is module:
+        return
 
     # Judge each part alone, because a small one beside a large base may well be computed.
-    for part in () if backbone is module else module.children():
+    for part in module.children():
         if any(map(_is_pretrained, part.modules())):
             yield from _iterate_loaded(part)
         elif has_large_base(part):
@@ -123,9 +144,10 @@ def _sketch_changed_base(module: nn.Module, frozen: Mapping[str, Tensor]) -> Ite
     """Yield the sketches of the weights that quantisation or an adapter has computed from a pretrained base."""
     is_subtracted = any(has_adapter(part) and changes_base(part) for part in module.modules())
     for name, tensor in frozen.items():
+        weight_name = name[: name.rfind("weight.") + len("weight")]  # the scales of X.weight are named X.weight.*
         if _is_quantised(tensor):
-            yield name, _sketch(import_library("bitsandbytes.functional").dequantize_4bit(*_read_quantised(tensor)))
-        elif _is_quantised(frozen.get(name[: name.rfind("weight.") + len("weight")])):
+            yield name, _sketch(_dequantise(tensor))
+        elif _is_quantised(frozen.get(weight_name)):
             yield name, Computed(sketch=b"")  # the scales of a quantised weight, whose own sketch covers them
         elif is_subtracted and name.endswith(".base_layer.weight"):
             yield name, _sketch(tensor)
@@ -135,8 +157,10 @@ def _is_quantised(tensor: Tensor | None) -> bool:
     return getattr(tensor, "quant_state", None) is not None
 
 
-def _read_quantised(weight: Any) -> tuple[Tensor, Any]:
-    return weight.data, weight.quant_state
+def _dequantise(weight: Any) -> Tensor:
+    functional = import_library("bitsandbytes.functional")
+    values: Tensor = functional.dequantize_4bit(weight.data, weight.quant_state)
+    return values
 
 
 def _sketch(weights: Tensor) -> Computed:
