@@ -76,7 +76,7 @@ def digest_unsaved(module: nn.Module, *, with_floats: bool = False) -> dict[str,
         # change between versions.
         if type(layer).__module__.startswith(("transformers.", "peft.", "bitsandbytes.")):
             continue
-        if any(kind.__module__ == "torchmetrics.metric" for kind in type(layer).__mro__):  # it caches a site's results
+        if is_torchmetrics_metric(layer):  # it caches a site's results
             continue
 
         attributes = {} if type(layer).__module__.startswith("flobc.") else vars(layer)
@@ -127,6 +127,16 @@ def move_weights(module: nn.Module) -> nn.Module:
         noise = torch.randn(weight.shape, generator=generator).mul_(REHEARSAL_MOVE).to(weight)
         weight.add_(noise.mul_(weight) if weight.any() else noise)  # a positive weight stays positive
     return module
+
+
+def is_torchmetrics_metric(layer: nn.Module) -> bool:
+    """Return whether a layer is a torchmetrics ``Metric``, without importing that library."""
+    return any(kind.__module__ == "torchmetrics.metric" for kind in type(layer).__mro__)
+
+
+def has_low_precision(module: nn.Module) -> bool:
+    """Return whether any of a module's weights has fewer than 32 bits."""
+    return any(weight.element_size() < 4 for weight in module.parameters())
 
 
 def iterate_output_tensors(outputs: Any) -> Iterator[Tensor]:

@@ -18,7 +18,7 @@ from flobc.learning.task_api.model_constants import NAMES, digest_text
 _MAX_DEPTH = 4
 """pytorch-forecasting keeps categories two levels below ``hparams``. The limit also ends cycles."""
 _MAX_COLUMNS = 1000
-"""A list may have the categories of each column. A longer one is rather data, and would be slow to search."""
+"""A list may have the categories of each column. A longer one is probably data, and would be slow to search."""
 _ENCODER_ATTRIBUTES = ("classes_", "categories_", "feature_names_in_")
 """Where scikit-learn's encoders and scalers keep the names that they were fitted to."""
 
@@ -64,7 +64,7 @@ def _find_names(path: str, value: Any, depth: int) -> Iterator[tuple[str, list[s
 
 
 def _convert_to_container(value: Any) -> Any:
-    """Return a configuration or an encoder as a dict, and an array or a numbering of texts as a list."""
+    """Return a configuration or an encoder as a dict, and an array or a map from index to name as a list."""
     if isinstance(value, Namespace | SimpleNamespace):
         return vars(value)
     if is_dataclass(value):
@@ -72,8 +72,9 @@ def _convert_to_container(value: Any) -> Any:
     if type(value).__module__.startswith("sklearn."):
         attributes = getattr(value, "__dict__", {})
         return {name: _convert_to_texts(attributes[name]) for name in _ENCODER_ATTRIBUTES if name in attributes}
-    if hasattr(value, "tolist") and getattr(getattr(value, "dtype", None), "kind", None) in ("U", "O"):
-        return value.tolist()  # of numpy or pandas
+
+    if _is_array_of_texts(value):
+        return value.tolist()
 
     is_numbered = isinstance(value, Mapping) and _is_numbering(list(value))
     if is_numbered and all(isinstance(each, str) for each in value.values()):
@@ -91,7 +92,14 @@ def _convert_to_texts(categories: Any) -> Any:
     return [str(each) for each in categories] if getattr(categories, "ndim", 0) == 1 else categories
 
 
+def _is_array_of_texts(value: Any) -> bool:
+    """Return whether a value is a NumPy or pandas array that may hold texts, which pandas stores as objects."""
+    kind = getattr(getattr(value, "dtype", None), "kind", None)
+    return hasattr(value, "tolist") and kind in ("U", "O")
+
+
 def _is_numbering(numbers: list[Any]) -> bool:
+    """Return whether the values are the consecutive integers from 0 or from 1, in any order."""
     if not numbers or not all(isinstance(each, Integral) and not isinstance(each, bool) for each in numbers):
         return False
     first = min(numbers)

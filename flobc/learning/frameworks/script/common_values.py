@@ -120,7 +120,8 @@ def common_statistics(name: str, values: Any) -> tuple[Any, Any]:
     is_tensor = hasattr(values, "new_tensor")
     array = np.asarray(values.detach().cpu().double() if is_tensor else values)
     shape = array.shape[1:]
-    columns = [str(column) for column in getattr(values, "column_names", getattr(values, "columns", ()))]
+    column_names = getattr(values, "column_names", getattr(values, "columns", ()))  # Arrow's attribute, or pandas'
+    columns = [str(column) for column in column_names]
 
     path = _find_file()
     statistics = read_common(path).statistics.get(name) or missing.statistics.get(name)
@@ -226,7 +227,10 @@ def _renumber(folder: Any, classes: Sequence[Any]) -> None:
 
 
 def _validate_columns(places: str, name: str, ours: Sequence[str], theirs: Sequence[str]) -> None:
-    """Raise DataError if two tables have other names of columns. An array has none, and so fits every table."""
+    """Raise DataError if the column names of two tables differ. ``places`` says in the message where the tables are.
+
+    An array has no column names, so it matches every table.
+    """
     for number, (one, other) in enumerate(zip(ours, theirs, strict=False), 1):
         if one != other:
             raise DataError(

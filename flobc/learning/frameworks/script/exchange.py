@@ -221,7 +221,7 @@ class Exchange:
         if self._ranks.is_first:
             self._claim_folder()
 
-        # This must come first: after a seeded step, nothing shows any more whether numpy had the common seed.
+        # This must come first: a seeded step would hide whether NumPy had the common seed.
         renew_generators()
         warnings = self._initialise_layers(loop)
         self._weights = Weights(loop.module, self._ranks)
@@ -325,7 +325,9 @@ class Exchange:
 
         self._weights.fill_seeded()
         with self._evaluating():
-            return list_probe_outputs(module) if takes_probe_inputs(module) else list_seeded_outputs(module, step)
+            if takes_probe_inputs(module):
+                return list_probe_outputs(module)
+            return list_seeded_outputs(module, step)
 
     def _claim_folder(self) -> None:
         """Mark the node's folder as used by this process, and raise UsageError if it is taken or cannot be seen."""

@@ -23,7 +23,7 @@ from flobc.learning.frameworks.pytorch.huggingface_files import (
     is_of_transformers,
     takes_probe_inputs,
 )
-from flobc.learning.frameworks.pytorch.output_comparison import HALF_TOLERANCE, Behaviour, observe
+from flobc.learning.frameworks.pytorch.output_comparison import HALF_TOLERANCE, Behaviour, has_low_precision, observe
 from flobc.learning.frameworks.pytorch.placement import is_distributed
 from flobc.learning.frameworks.script.batches import move_batch
 from flobc.learning.frameworks.script.keras_models import KerasModule
@@ -77,7 +77,7 @@ class Export:
         return ""
 
     def _save_transformers(self, directory: Path) -> str:
-        """Write a transformers model and check it. Return what ``save_folder`` does."""
+        """Write a transformers model and check it. If that fails, write only its weights, and return the reason."""
         # Compute the expected outputs while all ranks are still here, because a sharded model needs all of them.
         problem = ""
         try:
@@ -89,22 +89,28 @@ class Export:
         state = self._weights.gather_state()
         if not state:  # this is not the first rank
             return ""
+
         module = self._module
         if self._is_sharded:
             module = self._build_empty()
             module.load_state_dict(state, assign=True)
 
-        problem = problem or self._save_checked(module, directory, inputs, expected)
+        if not problem:
+            problem = self._save_checked(module, directory, inputs, expected)
         if problem:
-            shutil.rmtree(directory)
-            directory.mkdir()
-            save_files(module, self._tokenizer, directory)  # the chain certifies these
-            (directory / MODEL_FILE).write_bytes(encode_state(state))
+            self._save_weights_instead(module, state, directory)
         return problem
+
+    def _save_weights_instead(self, module: nn.Module, state: dict[str, Tensor], directory: Path) -> None:
+        """Replace the remains of a failed export with the state dict and the other files that the chain certifies."""
+        shutil.rmtree(directory)
+        directory.mkdir()
+        save_files(module, self._tokenizer, directory)
+        (directory / MODEL_FILE).write_bytes(encode_state(state))
 
     def _save_checked(self, module: Any, directory: Path, inputs: Mapping[str, Any], expected: Behaviour) -> str:
         """Write a transformers model, and return why that fails or loads with other outputs, or an empty text."""
-        if self._is_sharded or any(weight.element_size() < 4 for weight in module.parameters()):
+        if self._is_sharded or has_low_precision(module):
             expected = replace(expected, tolerance=HALF_TOLERANCE)  # FSDP2 may compute in 16 bits
 
         try:
@@ -137,8 +143,9 @@ class Export:
             return
 
         is_random = expected.describe_difference(observe_model(model)) is not None
-        difference = None if is_random else expected.describe_difference(observe_model(model_copy))
-        if difference:
+        if is_random:  # no copy could match it
+            return
+        if difference := expected.describe_difference(observe_model(model_copy)):
             raise UsageError(f"if Keras builds it from its get_config, {difference}")
 
     def _run(self, inputs: Mapping[str, Any]) -> Any:

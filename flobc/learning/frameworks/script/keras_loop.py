@@ -58,7 +58,8 @@ def _count_validation(inputs: Any) -> int:
 
 def _convert_first_rows(array: Any) -> Any:
     """Return two rows of an array, a tensor or a table as a tensor, with the type of real numbers that ``fit`` uses."""
-    tensor = keras.ops.convert_to_tensor(array[:2] if keras.ops.is_tensor(array) else np.asarray(array[:2]))
+    rows = array[:2] if keras.ops.is_tensor(array) else np.asarray(array[:2])
+    tensor = keras.ops.convert_to_tensor(rows)
     return keras.ops.cast(tensor, keras.config.floatx()) if tensor.is_floating_point() else tensor
 
 

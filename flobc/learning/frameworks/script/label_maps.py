@@ -31,13 +31,20 @@ def read_classes(*data: Any) -> dict[str, int]:
     return numbers
 
 
+def _invert_id2label(config: Any) -> dict[Any, Any] | None:
+    """Return the class numbers by label from a configuration's ``id2label``, or None if it is missing or the default.
+
+    transformers leaves ``label2id`` at its default if a script gives only ``id2label``, and vice versa.
+    """
+    labels = getattr(config, "id2label", None)
+    if not isinstance(labels, Mapping) or all(label == f"LABEL_{number}" for number, label in labels.items()):
+        return None
+    return {label: number for number, label in labels.items()}
+
+
 def _find_maps(data: Any) -> Iterator[Mapping[Any, Any]]:
     """Yield the maps of torchvision, timm and Hugging Face, also from inside loaders and subsets."""
-    # transformers leaves ``label2id`` at its default if a script gives only ``id2label``, and reversely.
-    names = getattr(data, "id2label", None)
-    has_names = isinstance(names, Mapping) and any(label != f"LABEL_{number}" for number, label in names.items())
-    inverted = {label: number for number, label in names.items()} if names and has_names else None
-    for class_map in (getattr(data, "class_to_idx", None), inverted, getattr(data, "label2id", None)):
+    for class_map in (getattr(data, "class_to_idx", None), _invert_id2label(data), getattr(data, "label2id", None)):
         if isinstance(class_map, Mapping):
             yield class_map
             return

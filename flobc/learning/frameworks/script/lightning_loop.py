@@ -63,6 +63,9 @@ class _Hooks:
         if loader is None:
             raise UsageError("Validators need data to score on; give flobc.federate validation=LOADER.")
         examples = count_examples(trainer.train_dataloader if self._training is None else self._training, "training")
+        training_data = (
+            trainer.train_dataloader if _are_items_examples(trainer.train_dataloader, examples) else examples
+        )
 
         self._step = trainer.global_step
         self._exchange.begin(
@@ -72,9 +75,7 @@ class _Hooks:
                 examples=examples,
                 evaluate=partial(_validate, import_module(self._package), trainer, loader),
                 step=ValidationStep(partial(_read_first_batch, loader), partial(_run_step, trainer)),
-                training_data=trainer.train_dataloader
-                if _are_items_examples(trainer.train_dataloader, examples)
-                else examples,
+                training_data=training_data,
                 validation_data=loader,
                 length=trainer.estimated_stepping_batches,
                 varying=frozenset(name for name, _ in self._changed),
@@ -91,13 +92,14 @@ class _Hooks:
 
 
 def _are_items_examples(loader: Any, num_examples: int) -> bool:
-    """Return whether a loader's items may be the examples, which they are not if the script counts more.
+    """Return whether each item of a loader can be one example.
 
-    An item may be a whole series, from which the model cuts windows for training and others for validation.
+    If the script counts more examples than the loader has items, an item may be a whole series. The model then cuts
+    both its training and its validation windows from it.
     """
     try:
         return count_examples(loader, "training") >= num_examples
-    except UsageError:
+    except UsageError:  # the number of items is unknown, so nothing suggests series
         return True
 
 
@@ -115,8 +117,11 @@ def _run_step(trainer: Any, batch: Any) -> None:
 
     module = trainer.lightning_module
     batch = trainer.strategy.batch_to_device(trainer.precision_plugin.convert_input(batch))
+
+    # After the batch, a step may take ``batch_idx`` and then ``dataloader_idx``.
     parameters = inspect.signature(module.validation_step).parameters
-    arguments = (batch, 0, 0)[: len(parameters) if "dataloader_idx" in parameters else min(len(parameters), 2)]
+    num_arguments = len(parameters) if "dataloader_idx" in parameters else min(len(parameters), 2)
+    arguments = (batch, 0, 0)[:num_arguments]
 
     module.log = stop
     module.log_dict = stop

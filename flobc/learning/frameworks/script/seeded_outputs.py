@@ -26,13 +26,18 @@ from flobc.learning.frameworks.pytorch.determinism import own_randomness
 from flobc.learning.frameworks.pytorch.huggingface_files import build_probe_inputs
 from flobc.learning.frameworks.pytorch.model_factory import is_of_keras
 from flobc.learning.frameworks.pytorch.model_probe import list_marks
-from flobc.learning.frameworks.pytorch.output_comparison import iterate_output_tensors
+from flobc.learning.frameworks.pytorch.output_comparison import (
+    has_low_precision,
+    is_torchmetrics_metric,
+    iterate_output_tensors,
+)
 from flobc.learning.frameworks.pytorch.placement import is_distributed
 from flobc.learning.frameworks.script.batches import count_batch, move_batch
 from flobc.learning.frameworks.script.keras_models import KerasModule, name_layers
 from flobc.learning.task_api.model_constants import NUM_SUMS, digest_text, encode_outputs
 
 _SEED = 0x0E7B
+"""The value is arbitrary, but all sites must use the same one."""
 _NUM_EXAMPLES = 2
 """One example would lose its dimension in models that squeeze their outputs."""
 _NUM_FIRST_LAYERS = 8
@@ -42,6 +47,7 @@ _NUM_LATER_LAYERS = 8
 _WHOLE_MODEL = "the model"
 _BYTE_VALUES = 256
 _MAX_ERROR_LENGTH = 160
+"""A library's error is quoted inside a one-line note, which must stay readable."""
 
 Sums = npt.NDArray[np.float64]
 
@@ -82,6 +88,7 @@ def list_seeded_outputs(module: nn.Module, step: ValidationStep) -> tuple[dict[s
     if not _feeds_only_batch(module, step, batch):
         return {}, problem or "the model's inputs do not seem to come from the validation batch alone"
 
+    # A layer is random if another seed changes its outputs.
     second, _ = _record_outputs(module, step, batch, seed=1)
     names = [name for name in first if name in second and np.array_equal(first[name], second[name])]
     if random_names := [name for name in first if name not in names]:
@@ -89,19 +96,24 @@ def list_seeded_outputs(module: nn.Module, step: ValidationStep) -> tuple[dict[s
     if not names:
         return {}, problem or "no layer returns real numbers"
 
+    return dict(encode_outputs(name, form, first[name]) for name in _choose_layers(names)), problem
+
+
+def _choose_layers(names: list[str]) -> list[str]:
+    """Return the first layers, and evenly spaced later ones that end with the last layer."""
     later_names = names[_NUM_FIRST_LAYERS:]
     stride = len(later_names) // _NUM_LATER_LAYERS + 1
-    chosen_names = names[:_NUM_FIRST_LAYERS] + later_names[::-stride][::-1]  # with the last layer
-    return dict(encode_outputs(name, form, first[name]) for name in chosen_names), problem
+    spaced_from_end = later_names[::-stride]
+    return [*names[:_NUM_FIRST_LAYERS], *reversed(spaced_from_end)]
 
 
 def list_probe_outputs(module: Any) -> tuple[dict[str, bytes], str]:
-    """Return what ``list_seeded_outputs`` does, for a transformers model of texts or images.
+    """Return the outputs of a transformers model for texts or images, in the form of ``list_seeded_outputs``.
 
     Its inputs follow from its configuration, because texts differ in length between sites. Only its first output
     counts, because the others, and those of its layers, change between the library's versions.
     """
-    if any(weight.element_size() < 4 for weight in module.parameters()):
+    if has_low_precision(module):
         return {}, "the model has weights of 16 bits or fewer, which each device rounds differently"
     if any(map(is_distributed, module.parameters())):  # FSDP2 needs the hooks that ``run`` leaves out
         return {}, "the model is sharded"
@@ -119,14 +131,16 @@ def list_probe_outputs(module: Any) -> tuple[dict[str, bytes], str]:
             return {}, problem
     if not np.array_equal(*sums):
         return {}, f"those of {_WHOLE_MODEL} are random"
-    return dict([encode_outputs(_WHOLE_MODEL, module.main_input_name, sums[0])]), ""
+
+    name, value = encode_outputs(_WHOLE_MODEL, module.main_input_name, sums[0])
+    return {name: value}, ""
 
 
 def initialise_layers(module: nn.Module, step: ValidationStep) -> list[str]:
-    """Let layers that set themselves up in their first call do so now, and return the flags in which they note it.
+    """Trigger the initialisation of layers that run it in their first call, and return the flags that it has changed.
 
-    Later, they would overwrite the chain's weights, as GPyTorch's variational strategies do. The module must be in
-    evaluation mode, so that the seeded batch enters no running statistic.
+    A later initialisation would overwrite the chain's weights, as in GPyTorch's variational strategies. The module
+    must be in evaluation mode, so that the seeded batch enters no running statistic.
     """
     flags = {name: flag.clone() for name, flag in list_marks(module).items() if flag.numel() == 1}
     if not flags:
@@ -163,14 +177,16 @@ def build_seeded_batch(batch: Any, seed: int = _SEED) -> tuple[Any, str]:
             return seeded
         if isinstance(part, list | tuple):
             is_per_example = len(part) == num_examples and all(isinstance(each, str | Mapping) for each in part)
-            items = [replace(each) for each in ([part[0]] * _NUM_EXAMPLES if is_per_example else part)]
+            originals = [part[0]] * _NUM_EXAMPLES if is_per_example else part
+            items = [replace(each) for each in originals]
             return type(part)(*items) if hasattr(part, "_fields") else type(part)(items)
         if part is None or isinstance(part, str | int | float):
             return type(part)()
         if not isinstance(part, Tensor | np.ndarray):
             raise TypeError(f"a batch holds a {type(part).__name__}")
 
-        shape = (_NUM_EXAMPLES, *part.shape[1:]) if part.shape[:1] == (num_examples,) else tuple(part.shape)
+        has_batch_axis = part.shape[:1] == (num_examples,)
+        shape = (_NUM_EXAMPLES, *part.shape[1:]) if has_batch_axis else tuple(part.shape)
         forms.append((shape, str(part.dtype)))
         values = _draw_values(generator, shape, str(part.dtype))
         return torch.as_tensor(values).to(part) if isinstance(part, Tensor) else values.astype(part.dtype)
@@ -198,10 +214,15 @@ def _feeds_only_batch(module: nn.Module, step: ValidationStep, batch: Any) -> bo
     if not inputs or len(inputs) != len(other_inputs):
         return False
 
-    return all(
-        not torch.equal(one, other) or not one.any() or (not one.is_floating_point() and bool(one.min() == one.max()))
-        for one, other in zip(inputs, other_inputs, strict=True)
-    )
+    pairs = zip(inputs, other_inputs, strict=True)
+    return all(not torch.equal(one, other) or _is_constant(one) for one, other in pairs)
+
+
+def _is_constant(tensor: Tensor) -> bool:
+    """Return whether a tensor has only zeros, or repeats one integer. Such a tensor holds no data of a site."""
+    if not tensor.any():
+        return True
+    return not tensor.is_floating_point() and bool(tensor.min() == tensor.max())
 
 
 def _read_first_inputs(module: nn.Module, step: ValidationStep, batch: Any) -> list[Tensor]:
@@ -229,7 +250,7 @@ def _get_root(module: nn.Module) -> nn.Module:
 
 
 def _record_outputs(module: nn.Module, step: ValidationStep, batch: Any, seed: int) -> tuple[dict[str, Sums], str]:
-    """Run the step. Return the sums of each layer's first output, in the order of their ends, and why it has failed."""
+    """Run the step. Return the sums of each layer's first output in the order of completion, and the step's error."""
     root = _get_root(module)
     names = name_layers(root) if is_of_keras(root) else {id(layer): path for path, layer in root.named_modules()}
     sums: dict[str, Sums] = {}
@@ -294,19 +315,22 @@ def _compute_sums(outputs: list[Tensor]) -> Sums:
 def _restoring_attributes(module: nn.Module) -> Iterator[None]:
     """Context manager: undo what the step leaves in the layers, such as a hidden state or a list of results."""
     attributes = {layer: dict(vars(layer)) for layer in module.modules()}
-    containers = [
-        (each, each.copy()) for values in attributes.values() for each in values.values() if type(each) in (list, dict)
-    ]
+    all_values = [value for values in attributes.values() for value in values.values()]
+    containers = [(value, value.copy()) for value in all_values if type(value) in (list, dict)]
     yield
 
     for layer, values in attributes.items():
         vars(layer).clear()
         vars(layer).update(values)
-        if any(kind.__module__ == "torchmetrics.metric" for kind in type(layer).__mro__):
+        if is_torchmetrics_metric(layer):
             layer.reset()  # type: ignore[operator]  # it adds to its tensors in place
+
     for container, contents in containers:
         container.clear()
-        (container.update if isinstance(container, dict) else container.extend)(contents)
+        if isinstance(container, dict):
+            container.update(contents)
+        else:
+            container.extend(contents)
 
 
 @contextmanager

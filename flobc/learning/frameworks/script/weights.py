@@ -146,7 +146,9 @@ class Weights:
 
         if not any(each.kind == "train" for each in infos_by_id.values()):
             raise UsageError("The model has no parameter that can be trained; build one with requires_grad=True.")
-        info = ModelInfo(tuple(infos_by_id.values()), tuple(map(self._strip_wrappers, list_embeddings(self._module))))
+
+        embeddings = tuple(map(self._strip_wrappers, list_embeddings(self._module)))
+        info = ModelInfo(tuple(infos_by_id.values()), embeddings)
         return describe_computed(unwrap(self._module), info)
 
     def digest_buffers(self) -> dict[str, bytes]:
@@ -192,9 +194,9 @@ class Weights:
             values = generator.random(tensor.shape, np.float32)
             if len(tensor.shape) > 1 and tensor.kind == "train":
                 values -= 0.5
-                values *= math.sqrt(12 / max(1, math.prod(tensor.shape[1:])))
+                values *= math.sqrt(12 / max(1, math.prod(tensor.shape[1:])))  # from the variance 1 / 12 to 1 / fan-in
             elif tensor.name.endswith(("bias", "mean")):
-                values /= 10
+                values /= 10  # a large offset would hide the inputs
             else:
                 values += 0.5
             _assign(state[tensor.name], torch.as_tensor(values))
