@@ -194,7 +194,7 @@ def train_alone(
 def iterate_models_alone(
     task: Task, first: Vector, train: Examples, calls: Iterable[tuple[TrainSettings, int]]
 ) -> Iterator[Vector]:
-    """Train as a trainer of a chain does, but without the chain, and yield the model (D,) after each round.
+    """Train like a chain's trainer, but without the chain, and yield the model (D,) after each round.
 
     The proximal term is left out, because it pulls towards a federation's model, and there is none.
 

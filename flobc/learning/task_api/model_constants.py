@@ -29,6 +29,7 @@ NUM_SUMS = 8
 _RELATIVE_STEP = 5e-5
 """Processors change a sum of float32 by about 1e-7. The statistics of two sites' data differ by far more."""
 _PART_BYTES = 8
+"""The 32 bytes of a constant hold four digests, one for each choice of grids in ``digest_numbers``."""
 _CLASS = "class "
 _MAX_NAMED = 1000
 """More classes than ImageNet has share one digest, which keeps the genesis small."""
@@ -94,13 +95,14 @@ def encode_outputs(layer: str, form: str, sums: Any) -> tuple[str, bytes]:
 
 def list_differing_layers(own: Mapping[str, bytes], agreed: Mapping[str, bytes]) -> list[str]:
     """Return the layers whose outputs differ by more than another processor explains, in the order of ``own``."""
-    return [
-        name.removeprefix(_OUTPUTS).rpartition(" for ")[0]
-        for name in own
-        if name.startswith(_OUTPUTS)
-        and name in agreed
-        and not are_close(np.frombuffer(agreed[name], "<f4"), np.frombuffer(own[name], "<f4"))
-    ]
+    common_names = [name for name in own if name.startswith(_OUTPUTS) and name in agreed]
+
+    layers = []
+    for name in common_names:
+        if not are_close(np.frombuffer(agreed[name], "<f4"), np.frombuffer(own[name], "<f4")):
+            layer, _, _form = name.removeprefix(_OUTPUTS).rpartition(" for ")
+            layers.append(layer)
+    return layers
 
 
 def has_outputs(constants: Mapping[str, bytes]) -> bool:
@@ -118,8 +120,10 @@ def describe_uncompared(own: Mapping[str, bytes], agreed: Mapping[str, bytes], r
         reason = "their batches have different shapes or types" if has_outputs(agreed) else "the chain lists none"
     if not reason:
         return None
+
+    extent = "the" if shares_none else "all"
     return (
-        f"FLoBC cannot compare {'the' if shares_none else 'all'} outputs of the sites' models, because {reason}; make "
+        f"FLoBC cannot compare {extent} outputs of the sites' models, because {reason}; make "
         "sure that no constant of the model depends on a site's data (`flobc docs scripts sites-must-agree`)"
     )
 
@@ -204,7 +208,7 @@ def list_mismatch_warnings(script: str, own: Mapping[str, bytes], agreed: Mappin
 
 
 def describe_differing_outputs(subjects: str, own: Mapping[str, bytes], agreed: Mapping[str, bytes]) -> str | None:
-    """Return a warning if two models, which the sentence calls ``subjects``, have other outputs; otherwise None."""
+    """Return a warning if two models, which the sentence calls ``subjects``, have different outputs, or None."""
     layers = list_differing_layers(own, agreed)
     if not layers:
         return None

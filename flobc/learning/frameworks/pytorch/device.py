@@ -87,10 +87,13 @@ def _find_device(name: str) -> torch.device:
 
 
 def _require_kernels(index: int) -> None:
-    """Raise UsageError if a GPU is older than all for which this torch was compiled. Its first kernel would fail."""
+    """Raise UsageError if this torch has kernels only for newer GPUs. The first computation would fail."""
     import torch  # noqa: PLC0415 - as above
 
-    compiled = [int(match[1]) for name in torch.cuda.get_arch_list() if (match := re.match(r"sm_(\d+)", name))]
+    # An architecture such as sm_86 stands for the compute capability 8.6.
+    matches = (re.match(r"sm_(\d+)", name) for name in torch.cuda.get_arch_list())
+    compiled = [int(match[1]) for match in matches if match]
+
     major, minor = torch.cuda.get_device_capability(index)
     if compiled and 10 * major + minor < min(compiled):
         raise UsageError(

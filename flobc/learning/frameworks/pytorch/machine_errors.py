@@ -46,9 +46,8 @@ def _describe(error: BaseException) -> tuple[str, str] | None:
     if isinstance(error, ImportError):
         return "a library is missing or broken", "install it on this machine"
 
-    packages = {
-        frame.f_globals.get("__name__", "").partition(".")[0] for frame, _ in traceback.walk_tb(error.__traceback__)
-    }
+    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
+    packages = {frame.f_globals.get("__name__", "").partition(".")[0] for frame in frames}
     if isinstance(error, ConnectionError) or packages & _FETCHING_LIBRARIES:
         return "a library tries to download something", "install that beforehand, or turn the download off"
     return None

@@ -101,7 +101,8 @@ def move_tensors(value: Any, device: torch.device) -> Any:
     """Return the same structure on ``device``. An object with its own ``to`` decides which of its parts move."""
     if callable(getattr(value, "to", None)):  # such as a ``PackedSequence``, whose batch sizes must stay on the CPU
         moved = value.to(device)
-        return value if moved is None else moved
+        return value if moved is None else moved  # a ``to`` that works in place may return nothing
+
     if isinstance(value, Mapping):
         return {name: move_tensors(each, device) for name, each in value.items()}
     if isinstance(value, list | tuple):
@@ -111,9 +112,13 @@ def move_tensors(value: Any, device: torch.device) -> Any:
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         moved = copy.copy(value)
         for field in dataclasses.fields(value):
-            object.__setattr__(moved, field.name, move_tensors(getattr(value, field.name), device))  # it may be frozen
+            part = move_tensors(getattr(value, field.name), device)
+            object.__setattr__(moved, field.name, part)  # the dataclass may be frozen
         return moved
-    return value.apply(lambda tensor: tensor.to(device)) if hasattr(value, "apply") else value
+
+    if hasattr(value, "apply"):  # a graph, as in ``map_tensors``
+        return value.apply(lambda tensor: tensor.to(device))
+    return value
 
 
 def list_tensors(value: Any) -> list[Tensor]:

@@ -154,7 +154,7 @@ class PerSampleGradients:
 
     def _iterate_on_device(self, vector: Vector, examples: Examples) -> Iterator[Tensor]:
         replica = self.load_replica(vector, examples)
-        start = vector if replica.flat.is_cpu else replica.flat.clone()  # or each example would upload the model again
+        start = vector if replica.flat.is_cpu else replica.flat.clone()  # upload the model once, not for each example
         source = self.open_batches(examples, replica.flat.device, replica.dtype)
         draws_random_numbers = self.traits.draws_evaluation
         if isinstance(source, DatasetBatches):
@@ -221,11 +221,13 @@ def clip_to_integers(gradients: Tensor, scale: float) -> Tensor:
     numbers = gradients.double()
     norms = torch.linalg.vector_norm(numbers, dim=1, keepdim=True) * scale
     factors = scale * (STEPS / norms).clamp(max=1)
-    integers = numbers.mul_(factors).masked_fill_(~norms.isfinite(), 0).round_().long()
+    clipped = numbers.mul_(factors).masked_fill_(~norms.isfinite(), 0)
+    integers = clipped.round_().long()
 
     # Rounding can make a gradient too long again. A row that is short enough is divided by 1.
-    roots = integers.square().sum(dim=1, keepdim=True).double().sqrt().ceil().long().clamp(min=STEPS)
-    return integers.mul_(STEPS).div_(roots, rounding_mode="trunc")
+    squared_norms = integers.square().sum(dim=1, keepdim=True)
+    rounded_norms = squared_norms.double().sqrt().ceil().long().clamp(min=STEPS)
+    return integers.mul_(STEPS).div_(rounded_norms, rounding_mode="trunc")
 
 
 def _to_array(gradients: Tensor) -> npt.NDArray[np.float32]:
