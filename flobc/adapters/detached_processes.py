@@ -263,7 +263,9 @@ def _read_start_time_portably(pid: int) -> str:
     """Return a process's start time from ``ps``, for systems without /proc; empty if the process does not exist."""
     if Path("/proc/self/stat").exists():  # the system has /proc, so a missing entry means that the process is gone
         return ""
-    environment = {**os.environ, "TZ": "UTC0", "LC_ALL": "C"}  # or a laptop that travels would not know its processes
+
+    # The text identifies a process, so it must not change with the time zone or the locale.
+    environment = {**os.environ, "TZ": "UTC0", "LC_ALL": "C"}
     command = ["ps", "-o", "lstart=", "-p", str(pid)]
     completed = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     return completed.stdout.strip().replace(" ", "_")

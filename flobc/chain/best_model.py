@@ -74,7 +74,8 @@ def list_better_tested(tests: Mapping[int, TestReport], best: BestModel, metric:
     """Return the heights of the models that a run's ``tests`` have found better than the validators' best one."""
     sign = 1 if metric.higher_is_better else -1
     merits = {height: sign * test.values[metric.name] for height, test in tests.items() if metric.name in test.values}
-    return [height for height, merit in merits.items() if merit > merits.get(best.height, math.inf)]
+    best_merit = merits.get(best.height, math.inf)  # without a test of the best model, no model counts as better
+    return [height for height, merit in merits.items() if merit > best_merit]
 
 
 def describe_best(best: BestModel, metric: str, newest: int) -> str:

@@ -319,6 +319,7 @@ def _give_vectors(
     """Leave the first vectors that the proposals lack with the site, whose validator sends them to the others."""
     if not vectors:
         return
+
     if location.root is not None:
         for digest, vector in vectors.items():
             SiteFiles(location.root).submit("proposals", name_given_vector(digest), encode_model(vector))

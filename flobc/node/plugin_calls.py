@@ -95,9 +95,10 @@ class PluginAggregator:
         is_scored = params.scoring.mode != "joint"  # joint scores follow from this rule's result
         values = self._round.describe(rows, indices, is_scored=is_scored)
 
-        # Running statistics are no weights: momentum would drive a variance to 0, and they would distort every norm.
+        # Running statistics are not weights: momentum would drive a variance to 0, and they would distort every norm.
         trained = rows.layout.trained
-        context = Context(**values | {"model": values["model"][:trained], "vectors": values["vectors"][:, :trained]})
+        trained_values = {"model": values["model"][:trained], "vectors": values["vectors"][:, :trained]}
+        context = Context(**(values | trained_values))
 
         # The digests of the state's pages must fit into the room that the updates' shares leave in a ready.
         max_bytes = (MAX_TRAINERS - len(indices)) // _UPDATES_PER_PAGE * model.nbytes

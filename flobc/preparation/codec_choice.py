@@ -78,7 +78,7 @@ def _explain_rule(rule: str) -> str:
 
 
 def describe_lossy_change(old: ChainParams, new: ChainParams) -> str | None:
-    """Return a warning if a plan gives a chain with a lossy codec a rule for which ``auto`` takes none, or None."""
+    """Return a warning if a plan changes to an aggregation rule that does not suit the lossy codec, or None."""
     reason = _explain_rule(new.aggregation.rule)
     if not reason or new.codec not in ("sign", "sparse") or new.aggregation.rule == old.aggregation.rule:
         return None

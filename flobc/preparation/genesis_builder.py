@@ -417,7 +417,7 @@ def compute_first_model(task: Task, spec: ModelSpec, seed: int) -> Vector:
 
 
 def is_same_first_model(received: Vector, built: Vector, spec: ModelSpec) -> bool:
-    """Return whether a first model of shape (D,) is the one that this machine builds, but for rounding."""
+    """Return whether a first model of shape (D,) differs only by rounding from the one that was built here."""
     return all(
         are_close(received[start:stop], built[start:stop], dtype=tensor.dtype)
         for tensor, start, stop in place_tensors(spec.tensors)

@@ -151,8 +151,9 @@ def compute_effects(
     # Where the loss is steep, a short update can undo much longer ones. So its harm counts at the usual length.
     values = []
     for score, length in zip(scores, lengths, strict=True):
-        use = score + shared_harm
-        values.append(use * (length if use > 0 else max(length, usual_length)))
+        net_score = score + shared_harm
+        counted_length = length if net_score > 0 else max(length, usual_length)
+        values.append(net_score * counted_length)
 
     return Effects(tuple(values), usual_size=median_high(map(abs, usual_scores)) * usual_length)
 

@@ -210,7 +210,7 @@ def _download(
 def download_model(
     servers: Connections, digest: bytes, genesis: Genesis | None, open_stream: OpenStream
 ) -> Vector | None:
-    """Return a checked model, or None. With a ``genesis``, a larger vector than it has is refused at once."""
+    """Return a checked model, or None. With a ``genesis``, refuse a vector that is too long for its chain."""
     max_bytes = MAX_MODEL_BYTES if genesis is None else 4 * genesis.model.longest_size  # float32
     return _download(servers, "model", digest, partial(ModelDownload, digest, max_bytes), open_stream)
 

@@ -24,6 +24,7 @@ def copy_first_model(arguments: Sequence[str]) -> None:
     for digest in genesis.first_vectors:
         if models.has(digest):
             continue
+
         # A large model is on disk only as a checkpoint and the steps since then.
         vector = None if old_genesis is None else ValidatorModels(old_directory, old_genesis).get(digest)
         if vector is not None and compute_model_digest(vector, genesis.model.chunk_size) == digest:

@@ -108,6 +108,8 @@ def publish_genesis(options: Sequence[str]) -> None:
         _copy_first_vectors(chain.genesis, Path(folder, "chain", "initial"), models)
         if chain.operator is not None:
             ensure_invitation(client, chain.genesis, chain.operator, Path(folder))
+
+    # All pods wait for this ConfigMap, so it comes last.
     client.create("configmaps", os.environ["CHAIN"], chain.entries, chain.annotations, texts=chain.division_settings)
 
 
@@ -127,7 +129,7 @@ def _copy_first_vectors(genesis: Genesis, source: Path, target: Path) -> None:
         target.mkdir(exist_ok=True)
         for digest in genesis.first_vectors:
             vector = FileModels(source).open(digest)
-            assert vector is not None
+            assert vector is not None  # this Job has just written it
             FileModels(target).put_pieces(digest, vector)
     except OSError as error:
         raise DataError(

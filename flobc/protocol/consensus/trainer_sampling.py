@@ -52,8 +52,8 @@ def compute_seed(base: int) -> bytes:
     """Return the seed of the sample for a base (SYNC-17).
 
     It has nothing from the log. The broker orders the log, so it could try seeds until its own trainers are drawn.
-    Nor has it the chain id, which covers all params: two chains with the same trainers draw the same ones, so that
-    they can be compared.
+    It also omits the chain id, which covers all params. So two chains with the same trainers draw the same samples,
+    and can be compared.
     """
     return hashlib.sha256(tagged("SampleSeed", base.to_bytes(8, "big"))).digest()
 

@@ -550,9 +550,14 @@ def prepare_run(
 
 
 def _adopt_first_model(root: Path, prepared: PreparedChain, stored: Genesis) -> PreparedChain:
-    """Return the chain with the stored run's first model, if this machine builds the same one but for rounding."""
-    if prepared.genesis.first_vectors == stored.first_vectors and prepared.genesis.model == stored.model:
+    """Return the chain with the stored run's first model, if this machine's model differs from it only by rounding.
+
+    This lets a run resume on another machine. Any other difference stays, so that ``validate_same_run`` reports it.
+    """
+    is_identical = prepared.genesis.first_vectors == stored.first_vectors and prepared.genesis.model == stored.model
+    if is_identical:
         return prepared
+
     first_model = FileModels(root / "models").get(stored.initial_model)
     if first_model is None or not is_same_model(prepared.genesis.model, stored.model):
         return prepared

@@ -173,7 +173,10 @@ class SiteDirectory:
 
 
 def name_given_vector(digest: bytes) -> str:
-    """Return the name under which a researcher leaves a first vector among the proposals. Hidden, it is no request."""
+    """Return the name of the file in which a researcher leaves a first vector among the proposals.
+
+    The file is hidden, so that the site does not read it as a request.
+    """
     return f".{get_model_name(digest)}"
 
 

@@ -113,18 +113,23 @@ def write_job_input(folder: Path, proposal: Proposal, plan: JobPlan, models: Ite
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_bytes(content)
 
+    _write_first_vectors(folder / MODELS, proposal, list(models))
+
+
+def _write_first_vectors(folder: Path, proposal: Proposal, models: list[Path]) -> None:
+    """Create a folder with those of a study's first vectors that its proposal or one of the site's ``models`` has."""
     genesis = proposal.genesis
     included = {
         genesis.initial_model: proposal.start.vector if proposal.start else proposal.first_model,
         genesis.computed_tensors: proposal.computed_tensors,
     }
-    sources = list(models)
-    (folder / MODELS).mkdir()
+
+    folder.mkdir()
     for digest in genesis.first_vectors:
-        target = folder / MODELS / get_model_name(digest)
+        target = folder / get_model_name(digest)
         if included[digest]:
             target.write_bytes(included[digest])
-        elif (source := _find_vector(digest, sources)) is not None:
+        elif (source := _find_vector(digest, models)) is not None:
             copy = shutil.copyfile if source.name == VECTOR else _copy_regular
             copy(source, target)
 
@@ -133,7 +138,10 @@ def _copy_regular(source: Path, target: Path) -> None:
     """Copy a file unless it is a link or a pipe. A researcher may have left it, and a link may lead to a secret."""
     if source.is_symlink() or not source.is_file():
         return
-    with open(os.open(source, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file, target.open("wb") as copy:
+
+    # The flags still hold if the file is replaced after that check.
+    descriptor = os.open(source, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+    with open(descriptor, "rb") as file, target.open("wb") as copy:
         shutil.copyfileobj(file, copy)
 
 

@@ -98,7 +98,7 @@ def build_proposal(
         given: The researcher's parameters for the chain and the training.
         sample: The data from which the model may be described.
         origin: The earlier model from which the study starts, if any.
-        on_too_large: Gets each first vector for which the proposal has no room, so that it can travel otherwise.
+        on_too_large: Gets each first vector for which the proposal has no room, so that the caller can send it.
 
     Returns:
         The unsigned proposal. Its genesis has a fresh salt, and no members yet.
@@ -191,10 +191,11 @@ def _add_first_vectors(proposal: Proposal, vectors: Mapping[bytes, Vector], on_t
             on_too_large(genesis.initial_model, first_model)
 
     computed = vectors.get(genesis.computed_tensors)
-    if computed is not None and has_room(proposal, computed.nbytes):
-        proposal = replace(proposal, computed_tensors=bytes(encode_model(computed)))
-    elif computed is not None:
-        on_too_large(genesis.computed_tensors, computed)
+    if computed is not None:
+        if has_room(proposal, computed.nbytes):
+            proposal = replace(proposal, computed_tensors=bytes(encode_model(computed)))
+        else:
+            on_too_large(genesis.computed_tensors, computed)
     return proposal
 
 

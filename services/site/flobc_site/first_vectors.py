@@ -24,6 +24,7 @@ from flobc_site.job import Job
 _WAIT_S = 600.0
 """The proposer's site starts the study, so its validator soon listens. A site also tries a failed start again."""
 _RETRY_S = 1.0
+"""The pause between two requests. It is short, because the site's nodes start only after the vectors have arrived."""
 
 
 @dataclass(frozen=True)
@@ -55,19 +56,22 @@ def obtain_first_vectors(inputs: Path, data: Path, source: Source, store: Path |
             vector = job.find_first_vector(digest)
             if vector is None:
                 vector = _fetch_vector(source, digest)
+
             if digest == source.genesis.initial_model:
                 job.require_announced(vector)
             if digest == source.genesis.computed_tensors:  # a proposer can state one digest for both
                 job.require_computed(vector)
+
             if store is not None:
                 store.mkdir(exist_ok=True)
                 FileModels(store).put(digest, vector)
 
 
 def _fetch_vector(source: Source, digest: bytes) -> Vector:
-    until_s = time.monotonic() + _WAIT_S
+    """Download a vector from any of the study's validators, with retries. Raise DataError after ``_WAIT_S``."""
+    deadline_s = time.monotonic() + _WAIT_S
     with closing(BlobClient(list(source.validators), source.tls, genesis=source.genesis)) as client:
-        while time.monotonic() < until_s:
+        while time.monotonic() < deadline_s:
             with suppress(TransientError):  # the validators are starting
                 if (vector := client.get_model(digest)) is not None:
                     return vector

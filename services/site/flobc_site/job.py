@@ -244,7 +244,7 @@ class Job:
         with self._examining("model"):
             self._check_computed()
             first_model = self._first_model
-            if self.plan.trains and not self._is_built_alike():
+            if self.plan.trains and not self._builds_same_first_model():
                 self._warn(
                     "model",
                     "The task builds another first model here than the proposer's. Chosen weights can ask about single "
@@ -400,13 +400,16 @@ class Job:
         """Return a first vector that came with the proposal or from the site, if it has this digest."""
         model = self._genesis.model
         size = model.size if digest == self._genesis.initial_model else model.stored_size
-        vector = FileModels(self._inputs / MODELS).get(digest)
-        is_valid = (
-            vector is not None and len(vector) == size and compute_model_digest(vector, model.chunk_size) == digest
-        )
-        return vector if is_valid else None
 
-    def _is_built_alike(self) -> bool:
+        vector = FileModels(self._inputs / MODELS).get(digest)
+        if vector is None or len(vector) != size:
+            return None
+        return vector if self._has_digest(vector, digest) else None
+
+    def _has_digest(self, vector: Vector, digest: bytes) -> bool:
+        return compute_model_digest(vector, self._genesis.model.chunk_size) == digest
+
+    def _builds_same_first_model(self) -> bool:
         """Return whether the study starts from the task's own first model, as far as the proposal shows it."""
         proposal = self._proposal
         if proposal.start is not None:  # the steward's review names an earlier model
@@ -415,22 +418,25 @@ class Job:
             given = self._read_given(self._genesis.initial_model)
             return given is not None and is_same_first_model(given, self._built_model, self._genesis.model)
 
-        is_equal = (
-            compute_model_digest(self._built_model, self._genesis.model.chunk_size) == self._genesis.initial_model
-        )
-        return is_equal or are_sketches_close(proposal.first_model_sketch, compute_sketch(self._built_model))
+        if self._has_digest(self._built_model, self._genesis.initial_model):
+            return True
+        return are_sketches_close(proposal.first_model_sketch, compute_sketch(self._built_model))
 
     def find_first_vector(self, digest: bytes) -> Vector | None:
-        """Return one of the study's first vectors, if the site has it or the task builds the very same bytes."""
-        vector = self._read_given(digest)
-        if vector is None:
-            is_model = digest == self._genesis.initial_model
-            vector = self._built_model if is_model else pack_computed(self.task.model_info())
-        is_valid = vector is not None and compute_model_digest(vector, self._genesis.model.chunk_size) == digest
-        return vector if is_valid else None
+        """Return the study's first model or its computed tensors, whichever has this digest, as a float32 vector.
+
+        Return None if the site lacks the vector, and the task does not build exactly the same bytes.
+        """
+        given = self._read_given(digest)
+        if given is not None:
+            return given
+
+        is_model = digest == self._genesis.initial_model
+        built = self._built_model if is_model else pack_computed(self.task.model_info())
+        return built if built is not None and self._has_digest(built, digest) else None
 
     def require_announced(self, first_model: Vector) -> None:
-        """Check a first model of shape (D,) of which the check before the consent saw only a sketch (STUDY-34).
+        """Check a whole first model of shape (D,). Before the consent, the site saw only its sketch (STUDY-34).
 
         Raises:
             DataError: If it is not the task's own, and no steward has accepted that.
@@ -445,10 +451,13 @@ class Job:
             )
 
     def require_computed(self, vector: Vector) -> None:
-        """Check the vector with the study's computed tensors, whose digests the chain will certify (STUDY-34).
+        """Check the study's computed tensors, because the chain will certify their digests (STUDY-34).
+
+        Args:
+            vector: The tensors as the chain stores them, float32 of shape (stored_size,).
 
         Raises:
-            DataError: If a tensor in it lacks its digest, or is not close to the task's own.
+            DataError: If a tensor does not match its digest, or differs from the task's own by more than rounding.
         """
         if name := find_invalid_tensor(self._genesis.model, vector, self.task.model_info()):
             raise DataError(
