@@ -49,12 +49,24 @@ _MAX_TICKS = 12
 _MAX_BANDS = 2
 """More bands than this mix into colours that belong to no line, so further intervals are drawn as error bars."""
 _BARS_PER_CURVE = 5
+"""About this many points of a curve get an error bar, because a bar at each point would hide the curves."""
 _GROUP_WIDTH = 0.6
 """Error bars at one position are spread over this share of the distance to the next position."""
 _MAX_SHIFT = 0.012
 """On a numeric axis, neighbouring error bars are at most this share of the axis apart, so that they stay near it."""
 _MISS_SHARE = 0.24
 """This share of a panel's height holds the texts of misses, above all values."""
+_MISS_MARKER_Y = 0.98
+_MISS_TEXT_Y = 0.95
+"""As shares of a panel's height: the arrowhead of a miss is just inside the top edge, and its text hangs below it."""
+_LABEL_INCHES = 0.4
+"""The height of one line of tick labels and the axis label, below which the legend begins."""
+_ROTATED_LETTER_INCHES = 0.03
+"""The height that each letter adds to a rotated tick label."""
+_MAX_TICK_LETTERS = 60
+"""A panel is about 70 letters wide, and tick labels need gaps between them."""
+_NUM_COLOURS = 10
+"""matplotlib has this many default colours. After these, the dashes change."""
 _LEGEND_INCHES = (1.9, 0.2)
 """The room for one entry of a legend."""
 _PANEL_INCHES = (5.5, 4.2)
@@ -204,16 +216,26 @@ def draw_lines(labels: AxisLabels, panels: Sequence[Panel], path: Path) -> None:
                 continue
 
             _draw_panel(axes, labels, panel, names)
-            if any(line.label for line in panel.lines):  # below the panel, where it hides no interval
-                offset = ScaledTranslation(0, -_find_label_inches(labels), figure.dpi_scale_trans)
-                anchor = {"bbox_to_anchor": (0.5, 0), "bbox_transform": axes.transAxes + offset}
-                axes.legend(
-                    title=labels.legend, fontsize=8, loc="upper center", ncols=legend_columns, frameon=False, **anchor
-                )
+            if any(line.label for line in panel.lines):
+                _draw_legend(figure, axes, labels, legend_columns)
 
         if any(line.misses for line in lines):
             _make_room_for_misses(axes_grid.flat[0], has_values=any(line.ys for line in lines))
         _write(figure, path)
+
+
+def _draw_legend(figure: Figure, axes: Axes, labels: AxisLabels, num_columns: int) -> None:
+    """Draw a panel's legend below its axis label, where it hides no interval."""
+    offset = ScaledTranslation(0, -_find_label_inches(labels), figure.dpi_scale_trans)
+    axes.legend(
+        title=labels.legend,
+        fontsize=8,
+        loc="upper center",
+        ncols=num_columns,
+        frameon=False,
+        bbox_to_anchor=(0.5, 0),
+        bbox_transform=axes.transAxes + offset,
+    )
 
 
 def _make_room_for_misses(axes: Axes, *, has_values: bool) -> None:
@@ -223,17 +245,20 @@ def _make_room_for_misses(axes: Axes, *, has_values: bool) -> None:
 
     scale = axes.yaxis.get_transform()
     bottom, top = scale.transform([low, high])
-    axes.set_ylim(scale.inverted().transform([bottom, bottom + (top - bottom) / (1 - _MISS_SHARE)]).tolist())
+    extended_top = bottom + (top - bottom) / (1 - _MISS_SHARE)
+    axes.set_ylim(scale.inverted().transform([bottom, extended_top]).tolist())
 
 
 def _find_label_inches(labels: AxisLabels) -> float:
-    """Return the height of the ticks' texts and the label below a panel. Slanted texts grow with their length."""
-    return 0.4 + (0.03 * max(map(len, labels.names)) if _are_rotated(labels.names) else 0)
+    """Return the height of the tick labels and the axis label below a panel."""
+    if not _are_rotated(labels.names):
+        return _LABEL_INCHES
+    return _LABEL_INCHES + _ROTATED_LETTER_INCHES * max(map(len, labels.names))
 
 
 def _are_rotated(names: Sequence[str]) -> bool:
-    """Return whether the ticks' texts would touch each other; a panel is about 70 letters wide."""
-    return len(names) * max(map(len, names), default=0) > 60
+    """Return whether these tick labels are rotated, because they would touch each other otherwise."""
+    return len(names) * max(map(len, names), default=0) > _MAX_TICK_LETTERS
 
 
 def _draw_panel(axes: Axes, labels: AxisLabels, panel: Panel, names: Sequence[str]) -> None:
@@ -259,12 +284,18 @@ def _draw_panel(axes: Axes, labels: AxisLabels, panel: Panel, names: Sequence[st
             offset = num_singles * _find_spacing(labels, (positions[0], positions[-1]), num_lines)
             _draw_curve(axes, _shift(line, labels, offset), style, None)
         else:
-            _draw_curve(axes, line, style, None if has_bands else _choose_bars(len(line.xs), place, num_lines))
+            bars = None if has_bands else _choose_bars(len(line.xs), place, num_lines)
+            _draw_curve(axes, line, style, bars)
 
     axes.set_title(panel.title)
     axes.set_xlabel(labels.x)
     axes.set_ylabel(labels.y)
     axes.yaxis.set_tick_params(labelleft=True)  # panels that share an axis hide its numbers by default
+    _set_x_ticks(axes, labels, panel, positions)
+
+
+def _set_x_ticks(axes: Axes, labels: AxisLabels, panel: Panel, positions: Sequence[float]) -> None:
+    """Put the ticks of the horizontal axis at whole numbers, at names, or at the ``positions`` of a few points."""
     if labels.whole_x and not labels.log_x:
         axes.xaxis.set_major_locator(MaxNLocator(integer=True))
     if labels.names:
@@ -281,18 +312,21 @@ def _draw_panel(axes: Axes, labels: AxisLabels, panel: Panel, names: Sequence[st
 
 def _choose_style(line: Line, index: int) -> dict[str, Any]:
     """Return the colour, the dashes and the marker of the line with this number, as matplotlib's keywords."""
-    dash = _DASHES[index // 10 % len(_DASHES)]  # matplotlib has ten default colours; after these, the dashes change
-    return {
-        "color": f"C{index % 10}",
-        "linestyle": (_MARKED_DASH if line.is_marked else dash) if line.is_joined else "none",
-        "marker": _MARKED_MARKER if line.is_marked else _MARKERS[index % len(_MARKERS)],
-    }
+    if line.is_marked:
+        linestyle: str | tuple[int, tuple[float, float]] = _MARKED_DASH
+        marker = _MARKED_MARKER
+    else:
+        linestyle = _DASHES[index // _NUM_COLOURS % len(_DASHES)]
+        marker = _MARKERS[index % len(_MARKERS)]
+    return {"color": f"C{index % _NUM_COLOURS}", "linestyle": linestyle if line.is_joined else "none", "marker": marker}
 
 
 def _find_spacing(labels: AxisLabels, positions: Sequence[float], num_lines: int) -> float:
     """Return the distance between the error bars of neighbouring lines at one of these ``positions``."""
     scaled = [math.log(x) for x in positions if x > 0] if labels.log_x else positions
-    distance = _GROUP_WIDTH * min((high - low for low, high in itertools.pairwise(scaled)), default=1) / num_lines
+    smallest_gap = min((high - low for low, high in itertools.pairwise(scaled)), default=1)
+
+    distance = _GROUP_WIDTH * smallest_gap / num_lines
     if not labels.names and len(scaled) > 1:
         distance = min(distance, _MAX_SHIFT * (scaled[-1] - scaled[0]))
     return distance
@@ -324,26 +358,32 @@ def _draw_error_bars(axes: Axes, line: Line, chosen: slice, colour: str) -> None
 
 def _draw_points(axes: Axes, line: Line, style: dict[str, Any]) -> None:
     """Draw points with their error bars, and an arrowhead with its text at the top edge for each miss."""
-    # The line has a gap at each miss, because it would otherwise suggest a value there.
-    points = sorted([*zip(line.xs, line.ys, strict=True), *((x, math.nan) for x in line.misses)])
-    axes.plot([x for x, _ in points], [y for _, y in points], markersize=5, label=line.label, **style)
-    _draw_error_bars(axes, line, slice(None), style["color"])
+    colour = style["color"]
 
-    at_top = axes.get_xaxis_transform()
+    # The line has a gap at each miss, because it would otherwise suggest a value there.
+    gaps = [(x, math.nan) for x in line.misses]
+    points = sorted([*zip(line.xs, line.ys, strict=True), *gaps])
+    xs = [x for x, _ in points]
+    ys = [y for _, y in points]
+    axes.plot(xs, ys, markersize=5, label=line.label, **style)
+    _draw_error_bars(axes, line, slice(None), colour)
+
+    transform = axes.get_xaxis_transform()  # y is a share of the panel's height
     for x, text in line.misses.items():
-        axes.plot([x], [0.98], "^", color=style["color"], markerfacecolor="none", transform=at_top)
-        axes.text(x, 0.95, text, color=style["color"], transform=at_top, rotation=90, ha="center", va="top", size=7)
+        axes.plot([x], [_MISS_MARKER_Y], "^", color=colour, markerfacecolor="none", transform=transform)
+        axes.text(x, _MISS_TEXT_Y, text, color=colour, transform=transform, rotation=90, ha="center", va="top", size=7)
 
 
 def _choose_bars(num_points: int, place: int, num_lines: int) -> slice:
-    """Return which points of a curve get error bars. Curves take turns by their ``place``."""
+    """Return which points of a curve get error bars. Each ``place`` has its own offset, so bars rarely overlap."""
     stride = max(num_points // _BARS_PER_CURVE, num_lines)
-    last = num_points - 1 - (place * stride // num_lines) % max(1, num_points)
+    offset = (place * stride // num_lines) % max(1, num_points)
+    last = num_points - 1 - offset
     return slice(last % stride, last + 1, stride)
 
 
 def _draw_curve(axes: Axes, line: Line, style: dict[str, Any], bars: slice | None) -> None:
-    """Draw a curve with error bars at the points ``bars``, or without them with a band for all its intervals."""
+    """Draw a curve with error bars at the points ``bars``. If that is None, its intervals form a band."""
     markevery = max(1, math.ceil(len(line.xs) / _MAX_MARKERS)) if line.is_joined else 1
     markersize = 5 if line.is_marked or not line.is_joined else 3
     axes.plot(line.xs, line.ys, markersize=markersize, markevery=markevery, label=line.label, **style)

@@ -122,7 +122,7 @@ class TrialResult:
         times_ms = self.get_column("virtual_ms") or [0]
         accuracies = self.get_column("test_accuracy") or [self.record.get("first_accuracy")]
         return [
-            RoundTest(height, virtual_ms, round(_PERCENT * accuracy, _DIGITS))  # or 0.57 would miss a target of 57
+            RoundTest(height, virtual_ms, round(_PERCENT * accuracy, _DIGITS))  # unrounded, 100 * 0.57 is below 57
             for height, virtual_ms, accuracy in zip(heights, times_ms, accuracies, strict=True)
             if accuracy is not None
         ]
@@ -262,11 +262,12 @@ def _compute_attackers_weight(trial: TrialResult, _: float | None) -> float | No
     A mean over blocks would fall with each block that takes no step, so attackers who stall a chain would look weak.
     A median or a plug-in's step has no true weights, and so no value either.
     """
-    attackers = _of_trainers("mean_weight", bool, sum)(trial, None)
+    sum_attackers = _of_trainers("mean_weight", choose=bool, combine=sum)  # only attackers have an attack's name
+    attackers_percent = sum_attackers(trial, None)
     total = sum(trial.record["trainers"]["mean_weight"])
-    if attackers is None or not total or trial.record.get("has_nominal_weights"):
+    if attackers_percent is None or not total or trial.record.get("has_nominal_weights"):
         return None
-    return min(_PERCENT, attackers / total)
+    return min(_PERCENT, attackers_percent / total)
 
 
 def _compute_gain(trial: TrialResult, baseline: float | None) -> float | None:
@@ -400,7 +401,8 @@ class TrustRecorder(Observer):
     """Records each trainer's share of all trust after each round. It is 0 while the trainer is no member."""
 
     def __init__(self, num_trainers: int) -> None:
-        self.shares: list[list[float]] = [[] for _ in range(num_trainers if num_trainers <= MAX_FOLLOWED else 0)]
+        num_followed = num_trainers if num_trainers <= MAX_FOLLOWED else 0
+        self.shares: list[list[float]] = [[] for _ in range(num_followed)]
 
     def on_round(self, report: RoundReport) -> None:
         """Record a round."""

@@ -153,7 +153,10 @@ def _build_curves(chart: Chart, part_results: PartResults, selection: dict[str, 
 
 
 def _describe_missing_seeds(counts: Sequence[int], part_results: PartResults) -> str:
-    """Return a remark if some means have fewer seeds than the part, because those without a value often went wrong."""
+    """Return a remark if some means cover fewer seeds than the part has; otherwise an empty text.
+
+    The reader must know this, because the seeds without a value are often those that went wrong.
+    """
     fewest = min(filter(None, counts), default=part_results.num_seeds)
     return f"as few as {fewest} of {part_results.num_seeds} seeds" if fewest < part_results.num_seeds else ""
 
@@ -487,7 +490,9 @@ def _format_estimate(part_results: PartResults, points: Points, measure: str, nu
     sample = part_results.get_sample(points, measure)
     if not sample.values:
         return "-"
-    return f"{sample.show()} ({len(sample.values)} of {num_seeds})" if len(sample.values) < num_seeds else sample.show()
+    if len(sample.values) < num_seeds:
+        return f"{sample.show()} ({len(sample.values)} of {num_seeds})"
+    return sample.show()
 
 
 def _build_failures(failures: Sequence[Failure]) -> list[str]:

@@ -157,7 +157,7 @@ def build_round_curve(results: Sequence[TrialResult]) -> Curve:
 
 
 def build_bytes_curve(results: Sequence[TrialResult]) -> Curve:
-    """Return the test accuracy in percent by the megabytes that a trainer has sent and received, in the mean."""
+    """Return the test accuracy in percent by the megabytes that the average trainer has sent and received."""
     if not all(result.has_chain and result.record["height"] for result in results):
         return Curve((), ())
 
@@ -306,7 +306,9 @@ def _check_bound(claim: Claim, samples: dict[str, Sample]) -> tuple[list[Outcome
     def rank(name: str) -> tuple[int, float]:
         """Order points by their misses that speak against the claim, and then by their means."""
         sample = samples[name]
-        return sample.values.count(sign * MISSED), sign * statistics.fmean(sample.finite or [-sign * MISSED])
+        num_against = sample.values.count(sign * MISSED)
+        mean = statistics.fmean(sample.finite) if sample.finite else -sign * MISSED
+        return num_against, sign * mean
 
     outcomes = {name: _judge(sample, lambda value: sign * value <= sign * bound) for name, sample in samples.items()}
 

@@ -162,9 +162,8 @@ def _iterate_trials(name: str, experiment: Experiment, part: Part, overrides: Ov
             node = merge(scenario, build_node({"run": {"seed": seed}}))
             simulation = check_simulation(SourceFile(name), node, data_directory=overrides.data_directory)
             if centralised:
-                _validate_centralised(
-                    f"{name}: the point {'/'.join(point.name for point in points)}", centralised, simulation
-                )
+                point_name = "/".join(point.name for point in points)
+                _validate_centralised(f"{name}: the point {point_name}", centralised, simulation)
 
             yield Trial(
                 part=part.name,
