@@ -127,12 +127,19 @@ def reduced_garbage_collection() -> Iterator[None]:
 
 
 def skip_last_collection() -> None:
-    """Spare the garbage collection at the end of the process, which takes 0.6 s with torch, if that does no harm.
+    """Skip the garbage collection at exit, which takes 0.6 s with torch, unless triton is loaded.
 
     torch's optimisers import triton, which prints 35 lines about leaks unless its objects are collected. So every
     process that freezes objects, and then ends in the usual way, must call this.
     """
-    atexit.register(lambda: gc.unfreeze() if "triton" in sys.modules else gc.freeze())
+
+    def prepare_exit() -> None:
+        if "triton" in sys.modules:
+            gc.unfreeze()
+        else:
+            gc.freeze()  # the collector ignores frozen objects
+
+    atexit.register(prepare_exit)
 
 
 _LOADING_THRESHOLD = 100_000

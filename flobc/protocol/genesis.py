@@ -372,16 +372,16 @@ def _validate_model(model: ModelSpec) -> None:
 
 
 def _validate_computed(genesis: Genesis) -> None:
-    """Check that computed tensors are frozen ones, and that those which the chain stores fit into their vector."""
+    """Check that computed tensors are frozen, and that the stored ones fit into their vector (CHAIN-19)."""
     model = genesis.model
     frozen_names = {tensor.name for tensor in model.tensors if tensor.kind == "frozen"}
-    is_valid = (
-        all(tensor.name in frozen_names for tensor in model.computed)
-        and all(tensor.dtype in STORED_DTYPES for tensor in model.stored_tensors)
-        and 4 * model.stored_size <= MAX_COMPUTED_BYTES
-        and len(genesis.computed_tensors) == (32 if model.stored_tensors else 0)
-    )
-    if not is_valid:
+
+    are_frozen = all(tensor.name in frozen_names for tensor in model.computed)
+    has_valid_dtypes = all(tensor.dtype in STORED_DTYPES for tensor in model.stored_tensors)
+    has_valid_size = has_valid_dtypes and 4 * model.stored_size <= MAX_COMPUTED_BYTES  # the size needs valid types
+    has_valid_digest = len(genesis.computed_tensors) == (32 if model.stored_tensors else 0)
+
+    if not (are_frozen and has_valid_size and has_valid_digest):
         raise UsageError(
             f"The model's computed tensors must be frozen, and the stored ones real numbers of at most "
             f"{MAX_COMPUTED_BYTES >> 20} MiB with a digest; create a new genesis."

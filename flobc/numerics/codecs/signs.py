@@ -104,6 +104,7 @@ def _copy_block(source: _Words, source_length: int, target: _Words, target_lengt
     Only a chunk's last block can be short. It is padded, so that all loops over bitmaps have a fixed length. The
     compiler turns those into vector instructions.
     """
+    # The bytes of one bitmap, rounded up.
     source_size = -(-source_length // 8)
     target_size = -(-target_length // 8)
     source_bytes: _Bytes = source.view(np.uint8)
@@ -304,6 +305,7 @@ def _get_levels(words: _Words) -> tuple[int, int]:
 
 @kernel
 def _count_ones(word: np.uint32) -> int:
+    """Return the population count of a word (Warren, Hacker's Delight, section 5-1)."""
     bits = _widen(word)
     pairs = bits - (bits >> 1 & 0x55555555)
     nibbles = (pairs & 0x33333333) + (pairs >> 2 & 0x33333333)

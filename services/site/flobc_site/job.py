@@ -441,9 +441,12 @@ class Job:
         Raises:
             DataError: If it is not the task's own, and no steward has accepted that.
         """
-        # Comparing the sketch again would not tell whether the check has warned: it may have run on another processor.
-        if not self.plan.trains or self._proposal.start is not None or self.plan.accepts_other_model:
+        if not self.plan.trains or self._proposal.start is not None:
             return
+        # Use the recorded consent. The earlier check may have run on another processor, so its result may not repeat.
+        if self.plan.accepts_other_model:
+            return
+
         if not is_same_first_model(first_model, self._built_model, self._genesis.model):
             raise DataError(
                 "The study's first model is not the one that its task builds, although the proposal said so. Chosen "

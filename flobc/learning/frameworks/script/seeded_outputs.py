@@ -142,16 +142,18 @@ def initialise_layers(module: nn.Module, step: ValidationStep) -> list[str]:
     A later initialisation would overwrite the chain's weights, as in GPyTorch's variational strategies. The module
     must be in evaluation mode, so that the seeded batch enters no running statistic.
     """
-    flags = {name: flag.clone() for name, flag in list_marks(module).items() if flag.numel() == 1}
-    if not flags:
+    old_flags = {name: flag.clone() for name, flag in list_marks(module).items() if flag.numel() == 1}
+    if not old_flags:
         return []
+
     try:
         batch, _ = build_seeded_batch(step.read_batch())
     except Exception:  # ``list_seeded_outputs`` reports this
         return []
 
     _record_outputs(module, step, batch, seed=0)
-    return [name for name, flag in list_marks(module).items() if name in flags and not torch.equal(flag, flags[name])]
+    new_flags = list_marks(module)
+    return [name for name, flag in new_flags.items() if name in old_flags and not torch.equal(flag, old_flags[name])]
 
 
 def _describe_error(error: Exception) -> str:
@@ -229,17 +231,17 @@ def _read_first_inputs(module: nn.Module, step: ValidationStep, batch: Any) -> l
     """Return the tensors with which the step first calls the model, or one of its layers."""
     inputs: list[Tensor] = []
 
-    def note(_layer: nn.Module, arguments: Any, named_arguments: Any) -> None:
+    def record_inputs(_layer: nn.Module, arguments: Any, named_arguments: Any) -> None:
         inputs.extend(iterate_output_tensors((arguments, named_arguments)))
         raise StepFinishedError
 
     def forward(*arguments: Any, **named_arguments: Any) -> None:
-        note(module, arguments, named_arguments)
+        record_inputs(module, arguments, named_arguments)
 
     with ExitStack() as hooks:
         for layer in _get_root(module).modules():
             if not type(layer).__module__.startswith("torch.jit"):  # a scripted layer takes no hook
-                hooks.enter_context(layer.register_forward_pre_hook(note, with_kwargs=True))
+                hooks.enter_context(layer.register_forward_pre_hook(record_inputs, with_kwargs=True))
         _run_step(module, step, batch, seed=0, forward=forward)
     return inputs
 
@@ -255,12 +257,15 @@ def _record_outputs(module: nn.Module, step: ValidationStep, batch: Any, seed: i
     names = name_layers(root) if is_of_keras(root) else {id(layer): path for path, layer in root.named_modules()}
     sums: dict[str, Sums] = {}
 
-    def note(layer: nn.Module, _inputs: Any, outputs: Any) -> None:
+    def record_layer(layer: nn.Module, _inputs: Any, outputs: Any) -> None:
         # A loss may have a site's own class weights, which change no prediction.
         if id(layer) in names and not _is_loss_or_metric(layer):
-            values = [each.detach().reshape(-1) for each in iterate_output_tensors(outputs) if each.is_floating_point()]
+            name = names[id(layer)] or _WHOLE_MODEL  # the root's path is empty
+            tensors = iterate_output_tensors(outputs)
+            values = [tensor.detach().reshape(-1) for tensor in tensors if tensor.is_floating_point()]
             if values:
-                sums.setdefault(names[id(layer)] or _WHOLE_MODEL, _compute_sums(values))
+                sums.setdefault(name, _compute_sums(values))
+
         if layer is root:
             raise StepFinishedError
 
@@ -268,10 +273,10 @@ def _record_outputs(module: nn.Module, step: ValidationStep, batch: Any, seed: i
 
     def forward(*arguments: Any, **named_arguments: Any) -> Any:
         outputs = own_forward(*arguments, **named_arguments)
-        note(module, arguments, outputs)
+        record_layer(module, arguments, outputs)
         return outputs
 
-    with register_module_forward_hook(note):
+    with register_module_forward_hook(record_layer):
         problem = _run_step(module, step, batch, seed, forward)
     return sums, problem
 
