@@ -77,7 +77,8 @@ def _fetch_vector(source: Source, digest: bytes) -> Vector:
                     return vector
             time.sleep(_RETRY_S)
 
+    name = "first model" if digest == source.genesis.initial_model else "computed tensors"
     raise DataError(
-        f"No validator has sent the study's first model ({digest.hex()[:12]}) within {_WAIT_S / 60:.0f} minutes; "
+        f"No validator has sent the study's {name} ({digest.hex()[:12]}) within {_WAIT_S / 60:.0f} minutes; "
         "propose the study again with --dir, at a site that validates and does not run on Kubernetes."
     )

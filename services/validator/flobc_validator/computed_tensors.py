@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from flobc.errors import DataError, TransientError, UsageError
-from flobc.learning.task_api.computed_tensors import find_false_tensor
-from flobc.learning.task_api.task import Task
-from flobc.ports.stores import ModelStore
+from flobc.learning.task_api.computed_tensors import find_invalid_tensor
+from flobc.learning.task_api.task import Task, Vector
+from flobc.ports.stores import Readable
 from flobc.protocol.genesis import Genesis
 
 
@@ -18,7 +18,7 @@ class ComputedTensors:
         vectors: Fetches what the validator lacks and keeps it, so that every validator can serve the vector.
     """
 
-    def __init__(self, task: Task, genesis: Genesis, vectors: ModelStore) -> None:
+    def __init__(self, task: Task, genesis: Genesis, vectors: Readable[Vector]) -> None:
         self._task = task
         self._genesis = genesis
         self._vectors = vectors
@@ -40,7 +40,7 @@ class ComputedTensors:
         if vector is None:
             return
 
-        if name := find_false_tensor(self._genesis.model, vector, self._task.model_info()):
+        if name := find_invalid_tensor(self._genesis.model, vector, self._task.model_info()):
             raise UsageError(
                 f"The chain's frozen tensor {name} is not the one that its task computes here, so this validator does "
                 "not certify it; ask the maker of the genesis."

@@ -322,20 +322,22 @@ def _restoring_attributes(module: nn.Module) -> Iterator[None]:
     attributes = {layer: dict(vars(layer)) for layer in module.modules()}
     all_values = [value for values in attributes.values() for value in values.values()]
     containers = [(value, value.copy()) for value in all_values if type(value) in (list, dict)]
-    yield
 
-    for layer, values in attributes.items():
-        vars(layer).clear()
-        vars(layer).update(values)
-        if is_torchmetrics_metric(layer):
-            layer.reset()  # type: ignore[operator]  # it adds to its tensors in place
+    try:
+        yield
+    finally:
+        for layer, values in attributes.items():
+            vars(layer).clear()
+            vars(layer).update(values)
+            if is_torchmetrics_metric(layer):
+                layer.reset()  # type: ignore[operator]  # it adds to its tensors in place
 
-    for container, contents in containers:
-        container.clear()
-        if isinstance(container, dict):
-            container.update(contents)
-        else:
-            container.extend(contents)
+        for container, contents in containers:
+            container.clear()
+            if isinstance(container, dict):
+                container.update(contents)
+            else:
+                container.extend(contents)
 
 
 @contextmanager
@@ -345,8 +347,10 @@ def _computing_exactly() -> Iterator[None]:
     allows_tf32 = torch.backends.cudnn.allow_tf32
     torch.set_float32_matmul_precision("highest")
     torch.backends.cudnn.allow_tf32 = False
-    with torch.compiler.set_stance("force_eager"):
-        yield
 
-    torch.set_float32_matmul_precision(precision)
-    torch.backends.cudnn.allow_tf32 = allows_tf32
+    try:
+        with torch.compiler.set_stance("force_eager"):
+            yield
+    finally:
+        torch.set_float32_matmul_precision(precision)
+        torch.backends.cudnn.allow_tf32 = allows_tf32
