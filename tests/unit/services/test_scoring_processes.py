@@ -212,6 +212,7 @@ def test_a_validator_without_the_common_examples_continues_and_says_so(
     common = build_common_examples(build_shards(RUN, TASK).test, seed=0)
     genesis = replace(PREPARED.genesis, common_examples=common.digest)
     settings = build_settings(tmp_path).model_copy(update={"genesis": tmp_path / "genesis"})
+    FileModels(tmp_path / "models").put(genesis.initial_model, PREPARED.initial_model)
 
     for is_unused in (True, False):
         metrics = Metrics()

@@ -129,7 +129,7 @@ def list_probe_outputs(module: Any) -> tuple[dict[str, bytes], str]:
     for seed in (0, 1):
         if problem := _run_step(module, ValidationStep(lambda: None, run), None, seed):
             return {}, problem
-    if not np.array_equal(*sums):
+    if not np.array_equal(sums[0], sums[1]):
         return {}, f"those of {_WHOLE_MODEL} are random"
 
     name, value = encode_outputs(_WHOLE_MODEL, module.main_input_name, sums[0])
