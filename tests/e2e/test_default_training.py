@@ -48,9 +48,10 @@ def write_numbers(folder="sites"):
 
 @pytest.mark.slow
 def test_the_classes_that_only_one_site_has_are_learnt():
+    """TRUST-25: only its own validator knows this site's classes, so it is protected only by its name."""
     features, labels = load_digits(return_X_y=True)
     write_sites(features, labels, np.where(labels >= 8, 3, np.random.default_rng(7).integers(0, 3, len(labels))))
-    result = run(task=TASK, validator_partition="sites", **SITES)
+    result = run(task=TASK, validator_partition="sites", known_to_differ="3.csv", **SITES)
     assert min(row["accuracy"] for row in result.sites) > 0.85  # with a local Adam, the last site had 0
 
 
