@@ -87,6 +87,7 @@ def test_with_the_default_settings_strangers_find_no_more_than_by_guessing(tmp_p
         assert min(encrypted[attack][name] for name in READERS) > 20, f"{attack} works"
 
 
+@pytest.mark.slow
 def test_an_experiment_shows_the_recovered_images(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """One chain is attacked from both positions."""
     (tmp_path / "small.yaml").write_text(EXPERIMENT)

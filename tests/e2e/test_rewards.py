@@ -45,6 +45,7 @@ def test_a_strategy_earns_within_its_bounds(strategy: str) -> None:
     assert lowest < own_reward / statistics.fmean(rewards.values()) < highest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("lost", "unmeasured"), [(0, 0), (1, 0), (2, 9)])
 def test_validators_without_their_sketches_state_no_novelties_and_the_statement_says_so(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, lost: int, unmeasured: int

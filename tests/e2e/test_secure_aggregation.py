@@ -128,6 +128,7 @@ def ask_for_wider_ranges(masked):
     return masked._replace(fields=replace(masked.fields, peaks=(*(peak ^ 2 for peak in peaks), zero)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spoil", [send_random_bytes, ask_for_wider_ranges])
 def test_a_trainer_that_breaks_the_rules_of_masking_leaves_the_model_and_causes_a_notice(spoil, monkeypatch):
     """MASK-12, MASK-14. It begins after three steps."""

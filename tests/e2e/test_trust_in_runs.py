@@ -71,6 +71,7 @@ def test_lasting_attackers_get_no_weight_beside_sites_that_are_known_to_differ()
     assert list_named(result) == [5, 6, 7]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(find_image_set("fashion-mnist", None) is None, reason=describe_missing("Fashion-MNIST"))
 def test_a_liar_does_not_keep_the_weight_of_attackers_in_a_fine_tuning() -> None:
     """JOINT-7: the honest trainers alone reach 68 %, and the attackers may cost 7 points."""

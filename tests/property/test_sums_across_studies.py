@@ -103,6 +103,7 @@ def compute_gain(studies):
     return max(np.min([compute_errors([row]) for row in sums], axis=0) - compute_errors(sums)) if sums else 0
 
 
+@pytest.mark.slow
 def test_no_sequence_of_studies_estimates_an_update_better_than_one_sum():
     sequences = [run_studies(Random(seed)) for seed in range(SEQUENCES)]
     assert max(map(compute_gain, sequences)) < 1e-9

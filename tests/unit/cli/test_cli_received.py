@@ -78,6 +78,7 @@ def study(exported, tmp_path, monkeypatch):
     return Path("study")
 
 
+@pytest.mark.slow
 def test_a_withdrawal_shows_in_each_proof_and_card(study):
     """STUDY-25."""
     run_command("model export study --out again")

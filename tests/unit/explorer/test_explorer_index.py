@@ -101,6 +101,7 @@ def test_no_query_costs_more_on_a_longer_chain(chain: MadeChain, indices: tuple[
         assert after <= 1.5 * before + 10, f"{name}: {before} and {after} hundred instructions"
 
 
+@pytest.mark.slow
 def test_sums_are_those_of_all_rows(chain: MadeChain, indices: tuple[Index, Index]) -> None:
     index = indices[0]
     queries = Queries(index)

@@ -52,6 +52,7 @@ def test_threads_change_no_bit(name, scale, equal, set_threads):
     assert len(set(results)) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("trim_ppm", [0, 100_000, 250_000, 499_999])
 def test_network_and_bisection_agree(monkeypatch, trim_ppm):
     """AGG-21, AGG-22: equal weights take another path to the same bytes."""

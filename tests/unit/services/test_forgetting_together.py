@@ -93,6 +93,7 @@ def test_a_trainer_has_its_updates_forgotten(simulation: ServiceSimulation) -> N
     copies.updates.close(0)
 
 
+@pytest.mark.slow
 def test_a_quorum_of_validators_has_all_updates_forgotten(simulation: ServiceSimulation) -> None:
     """PRIV-9: one validator alone cannot; its request waits for others."""
     simulation.start()

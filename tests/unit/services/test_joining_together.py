@@ -62,6 +62,7 @@ def start_validators(simulation: ServiceSimulation) -> None:
     simulation.start_ledger()
 
 
+@pytest.mark.slow
 def test_75_newcomers_join_in_one_round_and_take_part_in_the_next(build: Build) -> None:
     """CHAIN-9: each asks once. The first round stays open until the founders start."""
     simulation = build(25, 2, mode="invite", payloads="encrypted")

@@ -132,6 +132,7 @@ def test_vectors_are_stored_rarely_and_updates_stay_until_then(
     assert seen == [(0, 2), (0, 4), (3, 0), (3, 2), (3, 4)]
 
 
+@pytest.mark.slow
 def test_a_validator_that_is_killed_at_any_change_of_a_file_computes_the_same_blocks(
     chain: RunResult, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

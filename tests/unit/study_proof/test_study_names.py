@@ -202,6 +202,7 @@ def test_a_member_that_is_absent_or_rejected_is_not_contributing(cause):
     assert describe_member(member, None, None, ["accepted"], missed=(51, 60)).words == "Mostly absent"
 
 
+@pytest.mark.slow
 def test_commands_read_the_folder_of_a_study_with_its_withdrawals(study, say, tmp_path):
     """STUDY-21, STUDY-23."""
     file = tmp_path / "chain.flobc.zip"

@@ -43,6 +43,7 @@ def test_a_loader_of_ready_batches_is_not_counted_by_its_length():
     assert count_validation(torch.utils.data.DataLoader(range(30), batch_size=8, drop_last=True), seen=24) == 30
 
 
+@pytest.mark.slow
 def test_keras_counts_examples_and_neither_inputs_nor_batches(monkeypatch):
     monkeypatch.setenv("KERAS_BACKEND", "torch")
     keras = pytest.importorskip("keras")

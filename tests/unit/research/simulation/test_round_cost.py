@@ -52,6 +52,7 @@ def count_lines(trainers: int, sync: str, *, has_network: bool) -> Counter[str]:
     return counter.lines
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("sync", "has_network"), [("bsp", False), ("bap", True)])
 def test_no_function_grows_faster_than_the_number_of_trainers(sync: str, has_network: bool) -> None:
     """With four times the trainers, a scan of all trainers at each update would run 16 times the lines."""
@@ -62,6 +63,7 @@ def test_no_function_grows_faster_than_the_number_of_trainers(sync: str, has_net
     assert {name: (few[name], lines) for name, lines in many.items() if lines > max(shortest_scan, 6 * few[name])} == {}
 
 
+@pytest.mark.slow
 def test_shortcuts_save_work_and_give_the_same_chain(monkeypatch: pytest.MonkeyPatch) -> None:
     """ROUND-8, JOINT-3: only attackers' updates are checked, updates are decoded for all validators, and share jobs."""
     calls: list[str] = []

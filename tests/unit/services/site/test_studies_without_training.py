@@ -350,6 +350,7 @@ def test_changed_data_is_reported_only_after_another_approval(sites):
     assert not south.overview.problems
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["row", "values", "order"])
 def test_two_descriptions_cannot_be_subtracted_without_a_steward(sites, change):
     """STUDY-17, RESULTS-4."""
@@ -386,6 +387,7 @@ def test_eligibility_criteria_reach_the_report_and_a_small_difference_in_one_cel
     assert result.figures.withheld_parts == ("diagnosis",)
 
 
+@pytest.mark.slow
 def test_the_page_of_a_series_has_each_held_out_sites_report(finished, tmp_path, monkeypatch):
     """STUDY-21. Nothing trains here: each site states metrics that it has measured before."""
     measured = {site.name: site.figures for site in verify_export(finished.folder / "external").results.sites}
@@ -458,6 +460,7 @@ def test_a_later_budget_does_not_deny_a_published_report(sites, capsys):
     assert re.search(r"report +counts of patients", capsys.readouterr().out)
 
 
+@pytest.mark.slow
 def test_a_survival_model_is_validated_without_code(sites):
     """RESULTS-19."""
     data = write_table(sites.folder / "earlier.csv", 300, is_planted=False)

@@ -16,6 +16,7 @@ def count_verdicts(studies):
     return sum("miscalibrated" in " ".join(each.list_cautions()) for each in studies)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("logit", [-3.1, -1])
 def test_a_correct_model_is_seldom_called_miscalibrated(logit):
     """Rare events make most sites withhold. With frequent ones, thirty slopes of small samples are pooled."""
@@ -23,6 +24,7 @@ def test_a_correct_model_is_seldom_called_miscalibrated(logit):
     assert count_verdicts(simulate_validation([50] * 30, logit, 1, generator) for _ in range(10)) <= 1
 
 
+@pytest.mark.slow
 def test_too_high_risks_show_although_the_reporting_sites_have_more_events_than_expected():
     generator = np.random.default_rng(2)
     studies = [simulate_validation([50] * 30, -2.6, 0.64, generator) for _ in range(10)]
