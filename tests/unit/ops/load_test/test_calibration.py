@@ -7,13 +7,30 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
-from bench.prediction import simulate_round_s
+import flobc
 from flobc.ops.load_test.calibration import SCENARIO, build_scenario, fit_costs
 from flobc.ops.load_test.measurement import Measurement
 from flobc.ops.load_test.plan import LoadStep
 from flobc.ops.load_test.report import describe_calibration, write_report
 from tests.unit.ops.load_test.test_load_results import PLAN, measure
+
+ROUNDS = 12
+"""A validator's simulated jobs vary by a fifth, so the mean of these rounds is within about 1 %."""
+
+
+def simulate_round_s(scenario: str, step: LoadStep) -> float:
+    """Return the mean virtual time from one block to the next. The task's own speed has no effect on it."""
+    result = flobc.run(
+        task="synthetic:parameters=100",
+        scenario=yaml.safe_load(scenario),
+        trainers=step.trainers,
+        validators=step.validators,
+        rounds=ROUNDS + 1,
+        max_regression="0%",
+    )
+    return float(result.history[-1]["virtual_ms"] - result.history[-1 - ROUNDS]["virtual_ms"]) / ROUNDS / 1000
 
 
 def compute_round_s(trainers: int, validators: int, passes: int = 1) -> float:

@@ -1,0 +1,1 @@
+"""Run the same requests in the simulator and with the real services, and compare what both report."""

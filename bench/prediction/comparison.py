@@ -1,0 +1,115 @@
+"""Summarise the rounds of both sides, and say where they differ."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from bench.prediction.rows import Round, Row
+
+TARGET_ACCURACY = 0.7
+"""Most rows reach it after about six rounds, where the curve is still steep enough to give a clear time."""
+TIME_TOLERANCE = 0.2
+ACCURACY_TOLERANCE = 0.02
+TIME_TIE = 0.05
+"""Two settings whose times differ by less on both sides have no order."""
+PENALISED_BELOW = 0.5
+"""A trainer is penalised if it ends with less than this part of an equal share of all trust."""
+
+
+@dataclass(frozen=True)
+class Summary:
+    """What a user reads from a run.
+
+    Attributes:
+        blocks: How many were certified within the row's time.
+        round_s: The mean time of a round, up to the last block.
+        target_s: When a model first had the target accuracy; infinite if none had.
+        accuracy: That of the last block that both sides have.
+        shares: Each trainer's mean share of a block's aggregate.
+        penalised: The numbers of the trainers that have lost most of their trust.
+    """
+
+    blocks: int
+    round_s: float
+    target_s: float
+    accuracy: float
+    shares: list[float]
+    penalised: list[int]
+
+
+@dataclass(frozen=True)
+class Comparison:
+    """Both sides of a row. ``spread`` is the range of the simulated final accuracy over several seeds."""
+
+    row: Row
+    real_rounds: Sequence[Round]
+    simulated_rounds: Sequence[Round]
+    spread: float
+
+    @property
+    def common_height(self) -> int:
+        """The last block of both sides. Whether one more fits into the row's time can depend on a few milliseconds."""
+        return min(len(self.real_rounds), len(self.simulated_rounds))
+
+    @property
+    def real(self) -> Summary:
+        return summarise(self.real_rounds, self.common_height)
+
+    @property
+    def simulated(self) -> Summary:
+        return summarise(self.simulated_rounds, self.common_height)
+
+    def list_misses(self) -> list[str]:
+        """Return the measures in which the simulator misses the services."""
+        real = self.real
+        simulated = self.simulated
+        agreements = {
+            "blocks": abs(simulated.blocks - real.blocks) <= max(1, TIME_TOLERANCE * real.blocks),
+            "round": is_close(real.round_s, simulated.round_s, TIME_TOLERANCE),
+            "time to the accuracy": is_close(real.target_s, simulated.target_s, TIME_TOLERANCE),
+            "accuracy": abs(simulated.accuracy - real.accuracy) <= max(ACCURACY_TOLERANCE, self.spread),
+            "penalised": real.penalised == simulated.penalised,
+        }
+        return [measure for measure, agrees in agreements.items() if not agrees]
+
+
+def summarise(rounds: Sequence[Round], common_height: int) -> Summary:
+    last = rounds[-1]
+    return Summary(
+        blocks=len(rounds),
+        round_s=last.time_s / len(rounds),
+        target_s=next((each.time_s for each in rounds if each.accuracy >= TARGET_ACCURACY), math.inf),
+        accuracy=rounds[common_height - 1].accuracy,
+        shares=np.mean([each.weights for each in rounds], axis=0).tolist(),
+        penalised=[number for number, share in enumerate(last.trust) if share * len(last.trust) < PENALISED_BELOW],
+    )
+
+
+def is_close(real_s: float, simulated_s: float, tolerance: float) -> bool:
+    """Return whether a time is within a share of the real one. An infinite time is close only to another one."""
+    return real_s == simulated_s or abs(simulated_s / real_s - 1) <= tolerance
+
+
+def list_reversals(comparisons: Sequence[Comparison]) -> list[str]:
+    """Return the pairs of settings that the two sides put in opposite order, unless they tie on both sides."""
+    reversals = []
+    for first, second in itertools.combinations(comparisons, 2):
+        if first.row.condition != second.row.condition:
+            continue
+
+        for measure in ("round_s", "target_s", "accuracy"):
+            real = [getattr(each.real, measure) for each in (first, second)]
+            simulated = [getattr(each.simulated, measure) for each in (first, second)]
+            is_reversed = (real[0] - real[1]) * (simulated[0] - simulated[1]) < 0
+            if is_reversed and not (is_tie(measure, *real) and is_tie(measure, *simulated)):
+                reversals.append(f"{first.row.name} and {second.row.name} in {measure}")
+    return reversals
+
+
+def is_tie(measure: str, first: float, second: float) -> bool:
+    return abs(first - second) <= ACCURACY_TOLERANCE if measure == "accuracy" else is_close(first, second, TIME_TIE)

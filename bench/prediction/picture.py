@@ -1,0 +1,54 @@
+"""Draw what each of the three Helm values does to the accuracy, with the simulator's prediction beside it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from matplotlib.axes import Axes
+from matplotlib.lines import Line2D
+
+from bench.prediction.comparison import Comparison
+from bench.prediction.rows import DURATION_S, STOP_AT_S, Round
+from flobc.report.plots import INK, drawing, save
+
+PANELS = {
+    "stopped": ("ratio", f"A validator fails after {STOP_AT_S} s"),
+    "reversing": ("chain.trust", "Two of six trainers attack"),
+    "slow": ("chain.sync", "Two of six trainers are slow"),
+}
+"""The Helm value and the title of each condition that is drawn."""
+SIZE_INCHES = (9.5, 3.3)
+"""At this width, the texts are as large as those of a page that shows the picture."""
+
+
+def draw_picture(comparisons: Sequence[Comparison], path: Path) -> None:
+    """Write a PNG file with a panel for each Helm value. A panel lacks the rows that were not compared."""
+    with drawing(*SIZE_INCHES) as figure:
+        panels = figure.subplots(1, len(PANELS), sharey=True)
+        for axes, condition in zip(panels, PANELS, strict=True):
+            draw_panel(axes, condition, [each for each in comparisons if each.row.condition == condition])
+        panels[0].set(ylabel="test accuracy (%)", ylim=(0, 100))
+
+        sides = {"real services": "-", "simulator": ":"}
+        handles = [Line2D([], [], color=INK, linestyle=dashes, label=side) for side, dashes in sides.items()]
+        figure.legend(handles=handles, loc="outside lower center", ncols=len(handles), frameon=False)
+        path.write_bytes(save(figure, "png"))
+
+
+def draw_panel(axes: Axes, condition: str, comparisons: Sequence[Comparison]) -> None:
+    value, title = PANELS[condition]
+    axes.set(title=title, xlabel="time (s)", xlim=(0, DURATION_S))
+
+    for comparison in comparisons:
+        (real_line,) = axes.plot(*list_points(comparison.real_rounds), label=comparison.row.setting)
+        axes.plot(*list_points(comparison.simulated_rounds), color=real_line.get_color(), linestyle=":")
+    if comparisons:
+        axes.legend(title=value)
+
+
+def list_points(rounds: Sequence[Round]) -> tuple[list[float], list[float]]:
+    """Return the times and the accuracies in percent. The last model holds until the end, also if its chain stops."""
+    times_s = [each.time_s for each in rounds]
+    accuracies = [100 * each.accuracy for each in rounds]
+    return [*times_s, DURATION_S], [*accuracies, accuracies[-1]]

@@ -1,0 +1,71 @@
+"""Calibrate a scenario with a load test, as a user does, and simulate a row with it."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import redirect_stdout
+from pathlib import Path
+
+import yaml
+
+import flobc
+from bench.prediction.padded_task import varying
+from bench.prediction.rows import DURATION_S, GROUP, SLOWDOWN, STOP_AT_S, TASK_FILE, Round, Row, describe_round
+from flobc.cli.main import main as run_command
+from flobc.ops.load_test.calibration import SCENARIO
+from flobc.protocol.consensus.state_machine import fold_log
+
+PLAN = {
+    "name": "Calibration",
+    # No row has one of these ratios. One step changes only the trainers, and one only the validators.
+    "steps": [{"trainers": 8, "validators": 1}, {"trainers": 8, "validators": 4}, {"trainers": 4, "validators": 4}],
+    "repeats": 1,
+    "warm_up": {"rounds": 2},
+    "measure": {"rounds": 8},
+    "drain": {"quiet_s": 2},
+    "system": {"task": f"{TASK_FILE}:steady"},
+}
+MAX_ROUNDS = 1_000
+"""More than any row reaches. Time ends a run, not this."""
+
+
+def calibrate(folder: Path) -> Path:
+    """Return the scenario that a load test has written into this folder. The test runs unless it has finished."""
+    scenario = folder / "calibration" / SCENARIO
+    if scenario.exists():
+        return scenario
+
+    plan = folder / "calibration.yaml"
+    plan.write_text(yaml.safe_dump(PLAN))
+    with redirect_stdout(sys.stderr):
+        run_command(["ops", "load-test", str(plan), "--out", str(scenario.parent)])
+    if not scenario.exists():
+        raise SystemExit(f"The load test gave no scenario; the message above says why. Delete {scenario.parent}.")
+    return scenario
+
+
+def simulate(row: Row, seed: int, calibration: Path) -> list[Round]:
+    """Return the rounds that the simulator finishes within the row's time."""
+    scenario = yaml.safe_load(calibration.read_text())
+    scenario["speeds"]["variation"] = varying.variation
+    scenario["attacks"] = {"trainers": list(row.attacks)}
+    if row.condition == "slow":
+        scenario["speeds"]["stragglers"] = [{"trainers": GROUP, "factor": SLOWDOWN}]
+    if row.condition == "stopped":
+        # The validator returns after the row's time, because a chain without a quorum would end with an error.
+        times_s = {"crash": STOP_AT_S, "return": DURATION_S}
+        events = [{"at": f"{at_s}s", "what": what, "validators": [0]} for what, at_s in times_s.items()]
+        scenario["churn"] = {"events": events}
+
+    def is_over(history_row: dict) -> bool:
+        return history_row["virtual_ms"] > 1000 * DURATION_S
+
+    result = flobc.run(scenario=scenario, callbacks=is_over, rounds=MAX_ROUNDS, **row.build_parameters(seed))
+
+    chain = result.open_chain()
+    states = [step.after for step in fold_log(chain.begin(), chain.records()) if step.committed is not None]
+    return [
+        describe_round(state, result.trainer_keys, each["virtual_ms"] / 1000, each["accuracy"])
+        for state, each in zip(states, result.history, strict=True)
+        if not is_over(each)
+    ]
