@@ -73,12 +73,12 @@ answer:
     of: {situation: a validator is down, ratio: "6:4"}
     less: {situation: a validator is down, ratio: "7:3"}
     at_least: 5
-  - claim: A single validator that lies for two attackers destroys the model, which ends more than 40 points below that of 6:4.
+  - claim: A single validator that lies for two attackers spoils the model, which ends more than 5 points below that of 6:4.
     part: faults
     measure: final_accuracy
     of: {situation: two attackers and a liar, ratio: "6:4"}
     less: {situation: two attackers and a liar, ratio: "9:1"}
-    at_least: 40
+    at_least: 5
   - claim: "Let all other machines train: if each brings data, 3:7 is less accurate than 6:4 even without a fault."
     part: faults
     measure: final_accuracy

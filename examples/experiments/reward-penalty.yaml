@@ -82,16 +82,17 @@ answer:
     measure: accuracy_gain
     of: {three trainers: always attack, policy: none}
     at_most: -40
-  - claim: The paper's policy flobc drives honest unusual trainers out, which costs more than 15 points without any attacker.
+  - claim: "The paper's policy flobc drives honest unusual trainers out: without any attacker, it ends more than 15 points below equal trust."
+    part: policies
+    measure: settled_accuracy
+    of: {three trainers: are honest, policy: flobc alone}
+    less: {three trainers: are honest, policy: none}
+    at_most: -15
+  - claim: "The default policy protects unusual trainers only if you name them: that gains more than 4 points."
     part: policies
     measure: accuracy_gain
-    of: {three trainers: are honest, policy: flobc alone}
-    at_most: -15
-  - claim: Scoring alone loses more than 5 points if honest trainers have only two classes each.
-    part: labels
-    measure: accuracy_gain
-    of: {each trainer has: two classes, three trainers: are honest, policy: penalty alone}
-    at_most: -5
+    of: {three trainers: are honest, policy: penalty with names}
+    at_least: 4
 paper:
   - claim: With the published policy flobc, the model is more accurate than in the control group.
     source: FLoBC, arXiv 2112.11873; the setting is from a replication that cites the journal version

@@ -102,12 +102,11 @@ answer:
     measure: accuracy_gain
     of: {slow trainers have: their own classes, scheme: bap}
     at_most: -8
-  - claim: With either kind of data, ssp learns at least as much as bsp in the same time, because fast trainers continue while it waits.
+  - claim: If their data is like the others', ssp gains more than a point over bsp in the same time, because fast trainers continue while it waits.
     part: stragglers
     measure: accuracy_gain
-    of: {scheme: ssp}
-    over: slow trainers have
-    at_least: 0
+    of: {slow trainers have: the usual data, scheme: ssp}
+    at_least: 1
   - claim: For the same number of trainings, bsp is more accurate than ssp.
     part: stragglers
     measure: equal_work_accuracy
