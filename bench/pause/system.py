@@ -25,7 +25,7 @@ from bench.support.system_usage import measure_usage
 from flobc.adapters.detached_processes import DetachedProcess, LocalServer
 from flobc.chain.local_system_directory import get_process
 from flobc.chain.validator_journal import CHECKPOINT_ROUNDS
-from flobc.ops.local.free_ports import find_free_port
+from flobc.ops.local.free_ports import find_free_addresses
 from flobc.ops.local.launcher import HOST
 from flobc.ops.local.redis import start_redis
 
@@ -144,9 +144,7 @@ def running_services(system: System, setup: Setup, distance: Distance | None = N
         redis = start_redis(folder / "redis")
         cleanup.callback(redis.stop, 0)
 
-        listeners: set[str] = set()
-        while len(listeners) < 1 + system.validators:
-            listeners.add(f"{HOST}:{find_free_port(HOST)}")
+        listeners = find_free_addresses(HOST, 1 + system.validators)
         ledger, *validators = listeners
         addresses = {
             "kafka": setup.kafka.address,

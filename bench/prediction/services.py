@@ -24,7 +24,7 @@ from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.chain.local_system_directory import SystemPlan, get_process, load_plan, save_plan
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.main import main as flobc
-from flobc.ops.local.free_ports import find_free_port
+from flobc.ops.local.free_ports import find_free_addresses
 from flobc.ops.local.launcher import HOST
 from flobc.ops.local.redis import start_redis
 from flobc.ops.local.system import ensure_key, start_nodes, wait_until_serving
@@ -74,10 +74,8 @@ def running_services(row: Row, seed: int, kafka: LocalServer) -> Iterator[Servic
 
         redis = start_redis(folder / "redis")
         cleanup.callback(redis.stop, 0)
-        listeners: set[str] = set()
-        while len(listeners) < 1 + row.validators:
-            listeners.add(f"{HOST}:{find_free_port(HOST)}")
-        ledger, *validators = listeners
+
+        ledger, *validators = find_free_addresses(HOST, 1 + row.validators)
         slowdowns = (f"{SLOWDOWN}@{GROUP}",) if row.condition == "slow" else ()
         plan = SystemPlan(kafka.address, redis.address, (ledger,), tuple(validators), row.trainers, slowdowns=slowdowns)
         save_plan(root, plan)

@@ -11,7 +11,7 @@ import fcntl
 import random
 import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from flobc.host.cache_directory import get_cache
 
@@ -35,6 +35,19 @@ def find_free_port(host: str = "127.0.0.1") -> int:
                 probe.bind((host, port))
                 reserved[port] = time.time()
                 return port
+
+
+def find_free_addresses(host: str, count: int, existing: Sequence[str] = ()) -> tuple[str, ...]:
+    """Return the ``existing`` addresses, followed by free ones as ``HOST:PORT`` until there are ``count``.
+
+    The new ones differ from all others, also if the shared file cannot be written.
+    """
+    addresses = list(existing)
+    while len(addresses) < count:
+        address = f"{host}:{find_free_port(host)}"
+        if address not in addresses:
+            addresses.append(address)
+    return tuple(addresses)
 
 
 @contextlib.contextmanager

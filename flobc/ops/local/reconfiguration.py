@@ -17,7 +17,7 @@ from flobc.chain.local_system_directory import get_process, load_plan, save_plan
 from flobc.chain.reconfiguration import approve_validators, wait_for_plan
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.config.process_names import name_by_number
-from flobc.ops.local.free_ports import find_free_port
+from flobc.ops.local.free_ports import find_free_addresses
 from flobc.ops.local.launcher import HOST, stop_processes
 from flobc.ops.local.system import Say, ensure_key, start_node, wait_until_serving
 from flobc.ports.topics import get_topic_names
@@ -66,12 +66,7 @@ def set_validators(root: Path, count: int, timeout_s: float, say: Say) -> None:
 def _start_validators(root: Path, count: int, say: Say) -> None:
     """Start those of the first ``count`` validators that do not run, and wait until they serve."""
     system = load_plan(root)
-    addresses = list(system.validators)
-    while len(addresses) < count:
-        address = f"{HOST}:{find_free_port(HOST)}"
-        if address not in addresses:
-            addresses.append(address)
-    system = dataclasses.replace(system, validators=tuple(addresses))
+    system = dataclasses.replace(system, validators=find_free_addresses(HOST, count, system.validators))
     save_plan(root, system)  # first, so that `flobc down` finds every process after an interruption
 
     settings = load_settings(root, load_genesis(root).params)
@@ -80,4 +75,4 @@ def _start_validators(root: Path, count: int, say: Say) -> None:
         say(f"validator-{index} starts")
         start_node(root, settings, system, "validator", index)
     for index in stopped_indexes:
-        wait_until_serving(root, "validator", index, addresses[index])
+        wait_until_serving(root, "validator", index, system.validators[index])

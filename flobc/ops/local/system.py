@@ -66,7 +66,7 @@ from flobc.learning.task_api.common_examples import FILE_NAME as COMMON_EXAMPLES
 from flobc.learning.task_api.common_examples import encode_common_examples
 from flobc.learning.task_api.task import Task
 from flobc.learning.user_code.plugins import ALLOW_VARIABLE
-from flobc.ops.local.free_ports import find_free_port
+from flobc.ops.local.free_ports import find_free_addresses, find_free_port
 from flobc.ops.local.kafka import start_kafka
 from flobc.ops.local.launcher import HOST, Launch, start_together, stop_processes
 from flobc.ops.local.redis import start_redis
@@ -367,13 +367,7 @@ def stop_servers(root: Path) -> list[str]:
 
 def _draw_plan(ledgers: int, settings: ResolvedSettings, trainers_per_process: int) -> SystemPlan:
     """Return a plan in which each server, ledger and validator has its own free port."""
-    addresses: list[str] = []
-    while len(addresses) < 2 + ledgers + settings.validators:  # the first two are for Kafka and Redis
-        address = f"{HOST}:{find_free_port(HOST)}"
-        if address not in addresses:
-            addresses.append(address)
-
-    kafka, redis, *services = addresses
+    kafka, redis, *services = find_free_addresses(HOST, 2 + ledgers + settings.validators)
     return SystemPlan(
         kafka=kafka,
         redis=redis,

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from flobc.ops.local import free_ports
-from flobc.ops.local.free_ports import find_free_port
+from flobc.ops.local.free_ports import find_free_addresses, find_free_port
 
 ASK = "from flobc.ops.local.free_ports import find_free_port\nfor _ in range(10): print(find_free_port())"
 
@@ -60,3 +60,11 @@ def test_without_a_writable_cache_ports_are_found_all_the_same(tmp_path: Path, m
     (tmp_path / "file").write_text("")
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "file"))
     assert 20_000 <= find_free_port() < 32_000
+
+
+def test_new_addresses_follow_the_existing_ones_and_repeat_none(monkeypatch: pytest.MonkeyPatch) -> None:
+    ports = iter([1, 2, 2, 3])  # without the shared file, a port can come twice
+    monkeypatch.setattr(free_ports, "find_free_port", lambda _host: next(ports))
+
+    assert find_free_addresses("host", 3, ["host:1"]) == ("host:1", "host:2", "host:3")
+    assert find_free_addresses("host", 1, ["host:1", "host:2"]) == ("host:1", "host:2")
