@@ -10,7 +10,7 @@ test-slow: WORKERS ?= 3
 # SKIPS=FILE fails on each skipped test that the file does not list, and prints what the test files cost.
 SKIPS ?=
 ARGS ?=
-TAG ?= 2.0.0
+TAG ?= 3.0.0
 TRAINERS ?= 6
 VALIDATORS ?=
 # The name of the kind cluster.

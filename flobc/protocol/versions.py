@@ -42,6 +42,7 @@ class Release(NamedTuple):
 RELEASES = {
     "1.0.0": Release(protocol=11, page_format=1),
     "2.0.0": Release(protocol=12, page_format=2),
+    "3.0.0": Release(protocol=13, page_format=3),
 }
 """All releases, oldest first. ``make version`` adds the next one."""
 

@@ -11,7 +11,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-trainer
   labels: {app.kubernetes.io/component: trainer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -19,7 +19,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-validator
   labels: {app.kubernetes.io/component: validator, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -27,7 +27,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-ledger
   labels: {app.kubernetes.io/component: ledger, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -35,7 +35,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-explorer
   labels: {app.kubernetes.io/component: explorer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -43,7 +43,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-kafka
   labels: {app.kubernetes.io/component: kafka, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -51,7 +51,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-redis
   labels: {app.kubernetes.io/component: redis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -59,7 +59,7 @@ kind: ConfigMap
 metadata:
   name: flobc-addresses
   labels: {app.kubernetes.io/component: addresses, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 data: {validators: 'flobc-validator-0.flobc-validator.flobc.svc:7000,flobc-validator-1.flobc-validator.flobc.svc:7000'}
 ---
 apiVersion: admissionregistration.k8s.io/v1
@@ -67,7 +67,7 @@ kind: ValidatingAdmissionPolicy
 metadata:
   name: flobc-validator.flobc
   labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 spec:
   matchConstraints:
     namespaceSelector:
@@ -93,7 +93,7 @@ kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: flobc-validator.flobc
   labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 spec:
   policyName: flobc-validator.flobc
   validationActions: [Deny]
@@ -103,7 +103,7 @@ kind: Service
 metadata:
   name: flobc-explorer
   labels: {app.kubernetes.io/component: explorer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 spec:
   type: ClusterIP
   ipFamilyPolicy: PreferDualStack
@@ -117,7 +117,7 @@ kind: Deployment
 metadata:
   name: flobc-explorer
   labels: {app.kubernetes.io/component: explorer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 spec:
   replicas: 1
   selector:
@@ -145,7 +145,7 @@ spec:
       terminationGracePeriodSeconds: 15
       containers:
       - name: explorer
-        image: flobc-explorer:2.0.0
+        image: flobc-explorer:3.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc_explorer]
         env:
@@ -203,7 +203,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-genesis
   labels: {app.kubernetes.io/component: genesis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 automountServiceAccountToken: false
@@ -213,7 +213,7 @@ kind: Role
 metadata:
   name: flobc-genesis
   labels: {app.kubernetes.io/component: genesis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 rules:
@@ -238,7 +238,7 @@ kind: RoleBinding
 metadata:
   name: flobc-genesis
   labels: {app.kubernetes.io/component: genesis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: flobc-genesis}
@@ -250,7 +250,7 @@ kind: Job
 metadata:
   name: flobc-genesis
   labels: {app.kubernetes.io/component: genesis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-5', helm.sh/hook-output-log-policy: hook-failed}
 spec:
@@ -282,7 +282,7 @@ spec:
       restartPolicy: Never
       containers:
       - name: genesis
-        image: flobc-validator:2.0.0
+        image: flobc-validator:3.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc.ops.k8s_jobs, prepare-genesis]
         args: [--task, digits, --seed, '0', --validators, '2', --admission, invite]
@@ -328,7 +328,7 @@ kind: Job
 metadata:
   name: flobc-first-model
   labels: {app.kubernetes.io/component: genesis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-4', helm.sh/hook-output-log-policy: hook-failed}
 spec:
@@ -367,7 +367,7 @@ spec:
       restartPolicy: Never
       containers:
       - name: genesis
-        image: flobc-validator:2.0.0
+        image: flobc-validator:3.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc.ops.k8s_jobs, publish-genesis]
         args: [--task, digits, --seed, '0', --validators, '2', --admission, invite]
@@ -416,7 +416,7 @@ kind: ConfigMap
 metadata:
   name: flobc-kafka
   labels: {app.kubernetes.io/component: kafka, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 data: {server.properties: 'process.roles=broker,controller
 
     controller.quorum.bootstrap.servers=localhost:9093
@@ -481,7 +481,7 @@ kind: Service
 metadata:
   name: flobc-kafka
   labels: {app.kubernetes.io/component: kafka, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -494,7 +494,7 @@ kind: StatefulSet
 metadata:
   name: flobc-kafka
   labels: {app.kubernetes.io/component: kafka, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 spec:
   serviceName: flobc-kafka
   replicas: 1
@@ -572,7 +572,7 @@ kind: Service
 metadata:
   name: flobc-ledger
   labels: {app.kubernetes.io/component: ledger, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 spec:
   type: ClusterIP
   ipFamilyPolicy: PreferDualStack
@@ -585,7 +585,7 @@ kind: Deployment
 metadata:
   name: flobc-ledger
   labels: {app.kubernetes.io/component: ledger, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 spec:
   replicas: 1
   selector:
@@ -613,7 +613,7 @@ spec:
       terminationGracePeriodSeconds: 30
       containers:
       - name: ledger
-        image: flobc-ledger:2.0.0
+        image: flobc-ledger:3.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc_ledger]
         env:
@@ -677,7 +677,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-trainer
   labels: {app.kubernetes.io/component: trainer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer}
@@ -703,7 +703,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-validator
   labels: {app.kubernetes.io/component: validator, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator}
@@ -744,7 +744,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-ledger
   labels: {app.kubernetes.io/component: ledger, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger}
@@ -800,7 +800,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-explorer
   labels: {app.kubernetes.io/component: explorer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer}
@@ -821,7 +821,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-kafka
   labels: {app.kubernetes.io/component: kafka, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka}
@@ -862,7 +862,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-redis
   labels: {app.kubernetes.io/component: redis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis}
@@ -885,7 +885,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-genesis
   labels: {app.kubernetes.io/component: genesis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 spec:
@@ -906,7 +906,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-reconfiguration
   labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 spec:
@@ -937,7 +937,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-reconfiguration
   labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 automountServiceAccountToken: false
@@ -947,7 +947,7 @@ kind: Role
 metadata:
   name: flobc-reconfiguration
   labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 rules:
@@ -969,7 +969,7 @@ kind: RoleBinding
 metadata:
   name: flobc-reconfiguration
   labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: flobc-reconfiguration}
@@ -981,7 +981,7 @@ kind: Job
 metadata:
   name: flobc-approve
   labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-3', helm.sh/hook-output-log-policy: hook-failed}
 spec:
@@ -1014,7 +1014,7 @@ spec:
       restartPolicy: Never
       containers:
       - name: reconfiguration
-        image: flobc-validator:2.0.0
+        image: flobc-validator:3.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc.ops.k8s_jobs, approve-values]
         args: [--task, digits, --seed, '0', --validators, '2', --admission, invite]
@@ -1052,7 +1052,7 @@ kind: Job
 metadata:
   name: flobc-await
   labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
   annotations: {helm.sh/hook: 'post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-3', helm.sh/hook-output-log-policy: hook-failed}
 spec:
@@ -1085,7 +1085,7 @@ spec:
       restartPolicy: Never
       containers:
       - name: reconfiguration
-        image: flobc-validator:2.0.0
+        image: flobc-validator:3.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc.ops.k8s_jobs, await-values]
         args: [--task, digits, --seed, '0', --validators, '2', --admission, invite]
@@ -1123,7 +1123,7 @@ kind: Service
 metadata:
   name: flobc-redis
   labels: {app.kubernetes.io/component: redis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 spec:
   clusterIP: None
   selector: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis}
@@ -1135,7 +1135,7 @@ kind: StatefulSet
 metadata:
   name: flobc-redis
   labels: {app.kubernetes.io/component: redis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 spec:
   serviceName: flobc-redis
   replicas: 1
@@ -1204,7 +1204,7 @@ kind: ConfigMap
 metadata:
   name: flobc-scripts
   labels: {app.kubernetes.io/component: scripts, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 data: {enrol.sh: "# Usage: enrol.sh ROLE. Puts on a node's volume what its service needs: mounted ConfigMaps and Secrets are\
     \ links, and a\n# store takes no link for a file. A trainer whose key nobody stored makes its own, here, and joins by\
     \ the invitation.\nset -eu\nrole=$1\nvolume=${DATA:-/data} chain=${CHAIN:-/chain} keys=${KEYS:-/keys} invitation=${INVITATION:-/invitation}\n\
@@ -1233,7 +1233,7 @@ kind: Service
 metadata:
   name: flobc-trainer
   labels: {app.kubernetes.io/component: trainer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 spec:
   clusterIP: None
   selector: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer}
@@ -1245,7 +1245,7 @@ kind: StatefulSet
 metadata:
   name: flobc-trainer
   labels: {app.kubernetes.io/component: trainer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, flobc/group: default, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 3.0.0, flobc/group: default, helm.sh/chart: flobc-3.0.0}
   annotations: {flobc/fixed: '{"chain.seed":"0","chain.task":"digits","data.partition":"","genesis.admission":"invite","genesis.founders":null,"trainers.perPod":1}'}
 spec:
   serviceName: flobc-trainer
@@ -1280,7 +1280,7 @@ spec:
       shareProcessNamespace: true
       initContainers:
       - name: enrol
-        image: flobc-trainer:2.0.0
+        image: flobc-trainer:3.0.0
         imagePullPolicy: IfNotPresent
         command: [sh, /scripts/enrol.sh, trainer]
         env:
@@ -1305,7 +1305,7 @@ spec:
         - {name: tmp, mountPath: /tmp}
       containers:
       - name: trainer
-        image: flobc-trainer:2.0.0
+        image: flobc-trainer:3.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc_trainer]
         env:
@@ -1395,7 +1395,7 @@ kind: Service
 metadata:
   name: flobc-validator
   labels: {app.kubernetes.io/component: validator, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -1409,7 +1409,7 @@ kind: StatefulSet
 metadata:
   name: flobc-validator
   labels: {app.kubernetes.io/component: validator, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
   annotations: {flobc/fixed: '{"chain.seed":"0","chain.task":"digits","data.partition":"","genesis.admission":"invite","genesis.founders":null,"trainers.perPod":1}'}
 spec:
   serviceName: flobc-validator
@@ -1442,7 +1442,7 @@ spec:
       shareProcessNamespace: true
       initContainers:
       - name: enrol
-        image: flobc-validator:2.0.0
+        image: flobc-validator:3.0.0
         imagePullPolicy: IfNotPresent
         command: [sh, /scripts/enrol.sh, validator]
         env:
@@ -1466,7 +1466,7 @@ spec:
         - {name: tmp, mountPath: /tmp}
       containers:
       - name: validator
-        image: flobc-validator:2.0.0
+        image: flobc-validator:3.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc_validator]
         env:

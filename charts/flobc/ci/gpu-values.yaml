@@ -1,8 +1,8 @@
 # Trainers and validators on GPUs (`flobc docs kubernetes`): images with CUDA, and machines with NVIDIA's device plugin.
 image:
   references:
-    trainer: registry.example.org/flobc/flobc-trainer:2.0.0-cuda
-    validator: registry.example.org/flobc/flobc-validator:2.0.0-cuda
+    trainer: registry.example.org/flobc/flobc-trainer:3.0.0-cuda
+    validator: registry.example.org/flobc/flobc-validator:3.0.0-cuda
 chain: {task: "mnist:resnet18"}
 data: {existingClaim: data-sets}
 ratio: "4:4"
