@@ -8,13 +8,10 @@ seeds: 3
 notes:
   - >
     Each side uses the best learning rate for it: 0.0005, 0.001 or 0.002. The choice was made on the validation split with
-    seed 0, which is not among the seeds here. The test set was not used for it.
+    seed 0, which is not among the seeds here, and for MNIST with 10,000 of its digits. The test set was not used for it.
   - >
     "Centralised" keeps one optimizer for all passes, so only its last model is tested. "Centralised, restarted" starts a
     new optimizer in each round, as trainers do. So its model can be tested after each round, like theirs.
-  - >
-    The shipped report used 10,000 digits of MNIST, of which 8,000 are for training. The published runs had
-    60,000. So compare the differences between accuracies, not the accuracies themselves.
 simulation:
   run: {preset: default, sync: bsp, trainers: 7, validators: 3, rounds: 30, encryption: false}
   data: {partition: iid}
@@ -22,10 +19,10 @@ quick:
   training: {epochs: 1}
 parts:
   - name: mnist
-    title: MNIST, the paper's model (608,338 parameters), three passes a round
+    title: MNIST, the paper's model (608,338 parameters), one pass a round
     simulation:
       run: {task: mnist, preset: paper}
-      training: {epochs: 3}
+      training: {epochs: 1}  # as in the paper
     axes:
       - name: side
         points:

@@ -7,8 +7,7 @@ question: >
 seeds: 3
 notes:
   - >
-    The trainers share the data set, so with 100 trainers each has only 12 digits, or 80 of MNIST if 8,000 are for
-    training, as in the shipped report. The noise hides each
+    The trainers share the data set, so with 100 trainers each has only 12 digits, or about 500 of MNIST. The noise hides each
     example from every reader of an update, so it does not shrink if there are more trainers.
   - Without a budget, trainers use the task's own settings. All runs have 30 rounds and delta 0.00001.
 simulation:
