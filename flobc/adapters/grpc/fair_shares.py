@@ -54,6 +54,11 @@ class Client(NamedTuple):
         return f"{self.certificate} at {self.host}" if self.certificate else f"at {self.host}"
 
 
+_Group = tuple[str, ...]
+"""A node in the tree of clients: a prefix of a ``Client``, which stands for all clients that begin with it."""
+_ALL_CLIENTS: _Group = ()
+
+
 class ShareExceeded(TransientError):
     """The server is full, and this call's client has the largest share."""
 
@@ -72,24 +77,24 @@ class FairLimit:
     def __init__(self, capacity: int, on_overload: Callable[[Client], None]) -> None:
         self._capacity = capacity
         self._on_overload = on_overload
-        # A group is the beginning of a ``Client``. The empty one stands for all clients.
-        self._loads: Counter[tuple[str, ...]] = Counter()
-        self._subgroups: dict[tuple[str, ...], dict[tuple[str, ...], None]] = defaultdict(dict)
-        self._held: dict[Client, dict[asyncio.Timeout, int]] = defaultdict(dict)
+
+        self._loads: Counter[_Group] = Counter()  # what the calls of each group hold together
+        self._subgroups: dict[_Group, dict[_Group, None]] = defaultdict(dict)  # the inner dicts are ordered sets
+        self._amounts: dict[Client, dict[asyncio.Timeout, int]] = defaultdict(dict)  # by call, the oldest first
 
     @contextlib.asynccontextmanager
     async def hold(self, client: Client, amount: int) -> AsyncIterator[None]:
-        """Context manager: hold this much for a client.
+        """Context manager: charge ``amount`` to a client while the block runs.
 
         Raises:
             ShareExceeded: At once or at any later ``await``, if the limit is reached and this client holds the most.
         """
-        while self._loads[()] >= self._capacity:
+        while self._loads[_ALL_CLIENTS] >= self._capacity:
             self._make_room(client)
 
         try:
             async with asyncio.timeout(None) as scope:  # another call ends this one by giving it a deadline
-                self._held[client][scope] = amount
+                self._amounts[client][scope] = amount
                 self._add_load(client, amount)
                 try:
                     yield
@@ -102,39 +107,52 @@ class FairLimit:
 
     def _make_room(self, client: Client) -> None:
         """End the newest call of the client that holds the most, or raise ShareExceeded if that is this client."""
-        group: tuple[str, ...] = ()
-        for depth in range(1, len(client) + 1):
-            is_own = group == client[: depth - 1]
-            group = max(self._subgroups[group], key=self._loads.__getitem__)
-            # With a lead of only one call, two clients would take it from each other for ever.
-            if is_own and self._loads[group] <= self._loads[client[:depth]] + 1:
-                group = client[:depth]
-                if not self._loads[group]:
-                    break
-
-        if group == client[: len(group)]:
+        largest = self._find_largest_client(caller=client)
+        if largest == client:
             self._on_overload(client)
             raise ShareExceeded
 
-        largest = Client(*group)
-        scope = next(reversed(self._held[largest]))
-        self._release(largest, scope)
-        scope.reschedule(0)
+        newest_call = next(reversed(self._amounts[largest]))
+        self._release(largest, newest_call)
+        newest_call.reschedule(0)  # a deadline in the past ends the call
         self._on_overload(largest)
 
+    def _find_largest_client(self, caller: Client) -> Client:
+        """Descend the tree of clients along the largest loads, and return the client at the end.
+
+        The caller's own group counts as the largest unless a sibling leads it by more than 1. Otherwise two clients
+        would take the last call from each other for ever.
+        """
+        group = _ALL_CLIENTS
+        for depth in range(1, len(caller) + 1):
+            own_group = caller[:depth]
+            is_on_own_branch = group == own_group[:-1]
+            group = max(self._subgroups[group], key=self._loads.__getitem__)
+
+            if is_on_own_branch and self._loads[group] <= self._loads[own_group] + 1:
+                if not self._loads[own_group]:  # a group without a load has no subgroups to compare
+                    return caller
+                group = own_group
+        return Client(*group)
+
     def _release(self, client: Client, scope: asyncio.Timeout) -> None:
-        self._add_load(client, -self._held[client].pop(scope, 0))
-        if not self._held[client]:
-            del self._held[client]
+        self._add_load(client, -self._amounts[client].pop(scope, 0))
+        if not self._amounts[client]:
+            del self._amounts[client]
 
     def _add_load(self, client: Client, amount: int) -> None:
-        self._loads[()] += amount
+        """Add an amount, which may be negative, to all groups of a client. Remove the groups that have no load left."""
+        self._loads[_ALL_CLIENTS] += amount
+
         for depth in range(len(client), 0, -1):
             group = client[:depth]
+            siblings = self._subgroups[group[:-1]]
             self._loads[group] += amount
-            self._subgroups[group[:-1]][group] = None
+            siblings[group] = None
+
             if not self._loads[group]:
-                del self._loads[group], self._subgroups[group[:-1]][group]
+                del self._loads[group]
+                del siblings[group]
                 self._subgroups.pop(group, None)
 
 
@@ -183,7 +201,7 @@ class CallRates:
         self._window_end_s = 0.0
 
     def note(self, client: Client, now_s: float) -> None:
-        """Count a new call."""
+        """Count a new call, and report its client if the client has reached the limit in this window."""
         if now_s >= self._window_end_s:
             self._counts.clear()
             self._window_end_s = now_s + RATE_WINDOW_S
@@ -198,7 +216,8 @@ class FairQueue:
 
     def __init__(self, capacity: int) -> None:
         self._num_free = capacity
-        self._waiting: dict[Any, Any] = {}  # a level for each part of a client, and then its futures as keys
+        # A tree of nested dicts. Its levels are certificate, host and port; its leaves are the waiting calls' futures.
+        self._waiting: dict[Any, Any] = {}
 
     async def acquire(self, client: Client) -> None:
         """Wait for a place. The caller must ``release`` it, or ``start`` work in it."""
@@ -207,14 +226,14 @@ class FairQueue:
             return
 
         turn = asyncio.get_running_loop().create_future()
-        level = self._waiting
-        for key in (*client, turn):
-            level = level.setdefault(key, {})
+        path = (*client, turn)
+        _add_path(self._waiting, path)
+
         try:
             await turn
         except asyncio.CancelledError:
             if turn.cancelled():
-                _remove_path(self._waiting, (*client, turn))
+                _remove_path(self._waiting, path)
             else:  # the place was granted just before
                 self.release()
             raise
@@ -231,35 +250,44 @@ class FairQueue:
     def start(self, work: Coroutine[Any, Any, V]) -> asyncio.Future[V]:
         """Start work in an acquired place, and release the place when it ends, even if its client has left by then."""
 
-        def finish(done: asyncio.Future[V]) -> None:
+        def finish(task: asyncio.Future[V]) -> None:
             self.release()
-            if not done.cancelled():
-                done.exception()  # otherwise asyncio logs the error if all clients have left
+            if not task.cancelled():
+                task.exception()  # marks the error as retrieved; otherwise asyncio logs it if all clients have left
 
         future = asyncio.create_task(work)
         future.add_done_callback(finish)
         return future
 
 
-def _pop_next(level: dict[Any, Any]) -> Any:
-    """Remove and return the first leaf of a tree. Each branch that leads to it goes to the end of its level."""
-    key = next(iter(level))
-    branch = level.pop(key)
-    if not branch:
+def _add_path(tree: dict[Any, Any], path: tuple[Any, ...]) -> None:
+    """Add a leaf to a tree of nested dicts, and the branches that lead to it."""
+    for key in path:
+        tree = tree.setdefault(key, {})
+
+
+def _pop_next(tree: dict[Any, Any]) -> Any:
+    """Remove and return the next leaf of a tree of nested dicts, in round-robin order at each level."""
+    key = next(iter(tree))
+    branch = tree.pop(key)
+    if not branch:  # the key is a leaf
         return key
 
     leaf = _pop_next(branch)
     if branch:
-        level[key] = branch
+        tree[key] = branch  # it now comes after its siblings
     return leaf
 
 
-def _remove_path(level: dict[Any, Any], path: tuple[Any, ...]) -> None:
-    """Remove a leaf from a tree if it is there, and the branches that become empty."""
-    if path and path[0] in level:
-        _remove_path(level[path[0]], path[1:])
-        if not level[path[0]]:
-            del level[path[0]]
+def _remove_path(tree: dict[Any, Any], path: tuple[Any, ...]) -> None:
+    """Remove a leaf from a tree of nested dicts if it is there, and the branches that become empty."""
+    if not path or path[0] not in tree:
+        return
+
+    key = path[0]
+    _remove_path(tree[key], path[1:])
+    if not tree[key]:
+        del tree[key]
 
 
 @dataclass(frozen=True)
@@ -286,7 +314,7 @@ _current: ContextVar[tuple[Shares, Client]] = ContextVar("flobc_grpc_client")
 
 @contextlib.contextmanager
 def serving(shares: Shares, client: Client) -> Iterator[None]:
-    """Context manager: charge all that the functions below use to this client."""
+    """Context manager: set the client that ``hold_memory``, ``start_in_turn`` and ``run_in_turn`` charge."""
     token = _current.set((shares, client))
     try:
         yield
@@ -314,15 +342,15 @@ async def start_in_turn(
 
     Args:
         work: What to run.
-        find_running: Returns the future of the same work if another call has started it. That one is then returned. So
-            shared work starts at the turn of any of its clients, and does not wait behind the other work of the first.
+        find_running: Returns the future of the same work if another call has started it; that future is then reused.
+            So work that several clients need starts as soon as any of them has its turn.
     """
     shares, client = _current.get()
     if (future := find_running()) is not None:
         return future
 
     await shares.threads.acquire(client)
-    if (future := find_running()) is not None:
+    if (future := find_running()) is not None:  # another call has started the work during the wait
         shares.threads.release()
         return future
 

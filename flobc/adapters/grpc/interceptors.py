@@ -54,7 +54,7 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  #
         client = _identify(context)
         self._shares.rates.note(client, time.monotonic())
 
-        # Otherwise the metadata goes with the first message, and gRPC can send no status if that one is given up.
+        # By default, gRPC sends the metadata with the first message. If that write is cancelled, it can send no status.
         await context.send_initial_metadata(())
 
         try:
@@ -68,7 +68,8 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  #
         except DecodeError:
             status = (grpc.StatusCode.INVALID_ARGUMENT, "The request is no valid message of this call.")
 
-        # The status can wait behind an unread message. The error is gone by now, because its frames hold the answer.
+        # Sending the status can block behind an unread message. So it happens outside the ``except`` clauses, in which
+        # the error's traceback would keep the whole answer in memory.
         with self._shares.unread.count(client):
             await context.abort(*status)
 

@@ -158,7 +158,7 @@ class LedgerServicer:
             state = b""
             if attaches_states and height == self._certified.head:
                 state = await self._read_attachment(decode(Block, block).header, request.keys)
-            if len(state) > MAX_ATTACHED_BYTES:  # the next ones will be as large
+            if len(state) > MAX_ATTACHED_BYTES:  # later states will be as large, so the stream stops attaching them
                 attaches_states = False
                 state = b""
 
@@ -191,7 +191,7 @@ class LedgerServicer:
 
     @answering
     async def GetStep(self, request: ledger_pb2.GetStepRequest, context: grpc.aio.ServicerContext) -> None:
-        """Stream a step: from the store, or from its download if the store lacks its block so far."""
+        """Stream a step from the store. If its block is not stored yet, relay the step from the ledger's download."""
         response = ledger_pb2.GetStepResponse
         prefetch = self._relay.find(request.digest)
         if prefetch is not None and prefetch.height > self._certified.head:
@@ -283,7 +283,10 @@ class LedgerServicer:
         return await self._certified.wait_for(height)
 
     async def _read_attachment(self, header: Header, keys: Sequence[bytes]) -> bytes:
-        """Return a block's encoded state proof for some keys, or its whole state for none; empty if it is lost."""
+        """Return what to attach to a block: the encoded state proof for ``keys``, or the whole state without keys.
+
+        The result is empty if the state is missing or damaged.
+        """
         try:
             if keys:
                 return await self._prove(header.state, keys)
@@ -292,11 +295,16 @@ class LedgerServicer:
             return b""
 
     async def _prove(self, digest: bytes, keys: Sequence[bytes]) -> bytes:
-        """Return an encoded proof. The state's tree is released before the proof is sent."""
+        """Return the encoded proof for ``keys`` in the state with this digest.
+
+        The caller never holds the state's tree, so a slow client cannot keep it in memory.
+        """
         tree = require_found(await self._trees.get(digest), f"state {digest.hex()[:12]}")
+
         if tree not in self._kept_trees:
-            by_height = sorted((*self._kept_trees, tree), key=lambda each: each.summary.core.height)
-            self._kept_trees = by_height[-KEPT_TREES:]
+            oldest_first = sorted((*self._kept_trees, tree), key=lambda kept_tree: kept_tree.summary.core.height)
+            self._kept_trees = oldest_first[-KEPT_TREES:]
+
         return await run_in_turn(lambda: encode(tree.prove(keys)))
 
     def _read_tree(self, digest: bytes) -> StateTree | None:

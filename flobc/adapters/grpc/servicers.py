@@ -51,6 +51,7 @@ class EncodedCheckpoints:
         await send_object(context, response, await run_in_turn(self._read), "the checkpoint")
 
     def _read(self) -> bytes:
+        """Return the newest checkpoint, encoded. Raise NotFoundError if there is none yet."""
         checkpoint = require_found(self._get_checkpoint(), "a checkpoint yet")
         with self._lock:
             if checkpoint != self._checkpoint:

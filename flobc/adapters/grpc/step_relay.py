@@ -38,6 +38,7 @@ class StepRelay:
             self._prefetch = prefetch
             self._on_new_step()
 
+        # Wake all streams that wait for a piece. Later waits need an event that is not set.
         self._progress.set()
         self._progress = asyncio.Event()
 
@@ -48,9 +49,11 @@ class StepRelay:
     def find(self, digest: bytes) -> StepPrefetch | None:
         """Return the download of this step, unless there is none or it has failed."""
         prefetch = self._prefetch
-        if prefetch is None or prefetch.digest != digest or (prefetch.is_done and prefetch.wait() is None):
+        if prefetch is None or prefetch.digest != digest:
             return None
-        return prefetch
+
+        has_failed = prefetch.is_done and prefetch.wait() is None
+        return None if has_failed else prefetch
 
     async def send(
         self, context: grpc.aio.ServicerContext, response: Callable[..., Any], prefetch: StepPrefetch, first: int
@@ -66,6 +69,7 @@ class StepRelay:
         async with hold_answer(prefetch.size_bytes, is_shared=True):
             await send(context, response(contents=pieces_pb2.Contents(size_bytes=prefetch.size_bytes)))
 
+            # The last piece is held back until the download has checked the whole step.
             index = first
             while not prefetch.is_done:
                 pieces = prefetch.pieces
@@ -76,6 +80,7 @@ class StepRelay:
                     await self._progress.wait()
 
             step = prefetch.wait()
-            if step is None or (index > 0 and not prefetch.were_pieces_right):
+            may_have_wrong_pieces = index > 0 and not prefetch.were_pieces_right
+            if step is None or may_have_wrong_pieces:
                 raise NotFoundError("This server did not get the step from a validator; ask again after its block.")
             await send_pieces(context, response, memoryview(step), index)

@@ -194,9 +194,12 @@ def hold_answer(
     Args:
         size_bytes: The size of the whole answer.
         is_shared: Whether the server has the answer in memory for all clients, so that only a message counts.
-        message_bytes: The size of its messages. The one that waits for the client exists twice, here and within gRPC.
+        message_bytes: The size of the messages in which the answer is sent.
     """
-    return hold_memory((0 if is_shared else size_bytes) + 2 * min(size_bytes, message_bytes))
+    answer_bytes = 0 if is_shared else size_bytes
+    # The message that waits for the client exists twice: here and within gRPC.
+    waiting_bytes = 2 * min(size_bytes, message_bytes)
+    return hold_memory(answer_bytes + waiting_bytes)
 
 
 async def send_object(context: grpc.aio.ServicerContext, response: Callable[..., Any], data: bytes, what: str) -> None:
