@@ -112,12 +112,12 @@ class LedgerPeer(ModelSource, Protocol):
     def follow_as_trainer(
         self, height: int, keys: Sequence[bytes], on_next_step: Callable[[int, bytes], None]
     ) -> Iterator[FollowedBlock]:
-        """Yield the blocks of ``follow``, and save the round trips for their states and steps (CHAIN-65).
+        """Yield blocks like ``follow``, with attached states and announced steps, to save round trips (CHAIN-65).
 
         Args:
             height: The height of the first block.
-            keys: The keys whose state proof may come with a block, at most ``MAX_KEYS``. If there are none, the whole
-                state may. The caller must check either.
+            keys: A block may come with the state proof for these keys, at most ``MAX_KEYS``. Without keys, it may come
+                with its whole state. The caller must check the proof or the state.
             on_next_step: May be called on any thread with the height of a coming block and the digest of its step,
                 which ``get_step`` can then fetch. Nothing proves the digest yet.
         """

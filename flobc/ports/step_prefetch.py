@@ -60,6 +60,7 @@ class StepPrefetch:
         return self._step
 
     def _fetch(self) -> None:
+        """Download the step, and mark the download as done even if it fails."""
         try:
             self._on_progress(self)
             with suppress(FlobcError):  # a node that needs the step asks again, and reports what fails then
@@ -72,7 +73,7 @@ class StepPrefetch:
             self._on_progress(self)
 
     def _add_piece(self, index: int, piece: memoryview) -> None:
-        """Keep a piece from the first server that sends it. Several may be asked at once."""
+        """Append a piece if it is the next one. Several servers may send the same piece, and the first one counts."""
         with self._adding:
             if index != len(self.pieces) or self.is_done:
                 return
@@ -87,6 +88,7 @@ def fetch_step(source: ModelSource, digest: bytes, size_bytes: int, prefetch: St
 
 
 def _begins_with(step: bytes, pieces: list[memoryview]) -> bool:
+    """Return whether the concatenated pieces are a prefix of the step, without copying them."""
     start = 0
     for piece in pieces:
         if not step.startswith(piece, start):

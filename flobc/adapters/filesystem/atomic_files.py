@@ -245,14 +245,17 @@ class RecycledFiles:
             return read_open(file, path, limit_bytes)
 
     def flush(self, paths: Iterable[Path | str]) -> None:
-        """Wait until those of these files that exist are on the disk.
+        """Flush files and their directory to disk. Missing files are skipped.
 
         Raises:
-            OSError: If the disk does not take them.
+            OSError: If a file cannot be written to disk.
         """
-        for file in filter(None, map(self.open, paths)):
-            with file:
-                os.fsync(file.fileno())
+        for path in paths:
+            file = self.open(path)
+            if file is not None:
+                with file:
+                    os.fsync(file.fileno())
+
         with contextlib.suppress(FileNotFoundError):  # no file was written yet
             sync_directory(self._directory)
 

@@ -196,9 +196,18 @@ OpenStream = Callable[[ServerCalls, int], Any]
 def _download(
     servers: Connections, kind: str, digest: bytes, create: Callable[[], Download[T]], open_stream: OpenStream
 ) -> T | None:
-    """Return a checked value from the fastest server that has it, or None."""
+    """Return a checked value from the fastest server that has it, or None.
+
+    Args:
+        servers: The servers to ask.
+        kind: The kind of value, such as ``model``.
+        digest: The digest that identifies the value.
+        create: Returns a new, empty download of the value.
+        open_stream: Requests the value from one server.
+    """
     if len(digest) != DIGEST_BYTES:
         return None
+
     downloads = Downloads(create)
 
     def attempt(calls: ServerCalls) -> T:
@@ -281,14 +290,15 @@ class BlobClient:
     def get_checkpoint(self) -> Checkpoint | None:
         """Return a recent checkpoint of any validator, or None. The caller must check it.
 
-        Each request begins at a random validator, because only the log can show that a checkpoint's offset is false.
+        A random validator is asked first. Only the log can show that a checkpoint's offset is false, so a retry must
+        be able to reach another validator.
         """
         request = blobs_pb2.BlobsGetCheckpointRequest()
 
         def attempt(calls: ServerCalls) -> Checkpoint:
             checkpoint = download_checkpoint(partial(calls.GetCheckpoint, request), self._stream_s)
             if self._genesis is not None and len(self._servers.addresses) > 1:
-                resume(self._genesis, checkpoint)
+                resume(self._genesis, checkpoint)  # raises if it is not proved, so that another validator is asked
             return checkpoint
 
         self._servers.prefer(random.choice(self._servers.addresses))

@@ -215,12 +215,17 @@ class Failures:
         self._faults[address] = ("unreachable", "ended the stream")
 
     def build_error(self) -> FlobcError:
-        """Return the error of a wrong answer, or else a TransientError that names the unreachable servers."""
+        """Return the error of a wrong answer, or else a TransientError that names the unreachable servers.
+
+        An earlier wrong answer does not count if all servers that have failed are unreachable now.
+        """
         unreachable = [
             f"{name} ({details})" for name, (fault, details) in self._faults.items() if fault == "unreachable"
         ]
-        if self._wrong_answer is not None and len(unreachable) < len(self._faults):
+        are_all_unreachable = len(unreachable) == len(self._faults)
+        if self._wrong_answer is not None and not are_all_unreachable:
             return self._wrong_answer
+
         return TransientError(
             f"Cannot get {self.what}: no server reachable at {', '.join(unreachable)}; is one running there?",
             delay_s=1.0,
@@ -292,11 +297,13 @@ class _ReconnectingStub:
         return getattr(self._stub, method)
 
     def connect(self) -> None:
-        """Open a channel for new calls. The last one stays open for its running calls until the next replacement."""
-        for channel in self._channels[:-1]:
-            channel.close()
-        self._channels = [*self._channels[-1:], self._open_channel()]
-        self._stub = self._build_stub(self._channels[-1])
+        """Open a channel for new calls. The replaced channel stays open for its running calls until the next time."""
+        for old_channel in self._channels[:-1]:
+            old_channel.close()
+
+        new_channel = self._open_channel()
+        self._channels = [*self._channels[-1:], new_channel]
+        self._stub = self._build_stub(new_channel)
 
     def close(self) -> None:
         for channel in self._channels:
@@ -317,10 +324,13 @@ class ServerCalls:
         return partial(self._call, method)
 
     def _call(self, name: str, request: Any, *, timeout: float) -> Any:
-        method = getattr(self._stub, name)  # for each call, because the stub may have reconnected
+        """Call a method of the service. If it returns a stream, remember the stream so that ``cancel`` can end it."""
+        method = getattr(self._stub, name)  # not cached, because the stub may have reconnected
         result = method(request, timeout=timeout)
+
         if isinstance(method, grpc.UnaryStreamMultiCallable):
-            self._streams = [*(stream for stream in self._streams if not stream.done()), result]
+            running_streams = [stream for stream in self._streams if not stream.done()]
+            self._streams = [*running_streams, result]
             if self.is_cancelled:
                 result.cancel()
         return result
@@ -442,10 +452,10 @@ class Connections:
         return dict(self.list_servers())[address]
 
     def reconnect(self, address: str) -> None:
-        """Make the next calls to an address on a new connection, because its server has failed or is silent (CHAIN-58).
+        """Open a new connection to an address whose server has failed or is silent (CHAIN-58).
 
-        A load balancer chooses a replica only when a connection begins. Failures come in bursts, so this has an effect
-        only once in ``Timeouts.retry_s``.
+        The new connection may reach another replica, because a load balancer chooses one for each connection. Failures
+        come in bursts, so an address is reconnected at most once in ``Timeouts.retry_s``.
         """
         with self._opening:
             now_s = time.monotonic()
@@ -460,10 +470,16 @@ class Connections:
         self._first_index = next((index for index, (name, _) in enumerate(self._stubs) if name == address), 0)
 
     def report(self, address: str, fault: PeerFault, details: str) -> None:
-        """Say that the client has left a server for the others. ``details`` is a sentence for the log."""
+        """Log and report that the client uses other servers instead of this one.
+
+        Reports are rate-limited for each server and fault. ``details`` is a sentence for the log.
+        """
+        if len(self._addresses) == 1:  # there is no other server, so the caller gets the error itself
+            return
+
         now_s = time.monotonic()
-        is_recent = now_s < self._reported_s.get((address, fault), -math.inf) + _REPORT_AGAIN_S
-        if is_recent or len(self._addresses) == 1:  # the caller gets the error of an only server
+        last_report_s = self._reported_s.get((address, fault), -math.inf)
+        if now_s < last_report_s + _REPORT_AGAIN_S:
             return
 
         self._reported_s[address, fault] = now_s

@@ -49,11 +49,11 @@ def ask(
     """Return the first valid answer of any server.
 
     Args:
-        servers: Those to ask.
+        servers: The servers to ask.
         kind: The kind of item, such as ``model``. Requests of one kind take about equally long.
-        name: Which item of this kind, for messages, or an empty text.
+        name: Identifies the item in messages. It may be empty.
         attempt: Asks one server. It runs on other threads, for several servers at once.
-        count_bytes: Given for a download that continues where it was cancelled. While it grows, the retries continue.
+        count_bytes: The progress of a resumable download. An interrupted download is retried while it makes progress.
 
     Returns:
         The answer, or None if no server gives a valid one and at least one says that it does not have the item.
@@ -64,17 +64,22 @@ def ask(
     """
     failures = Failures(f"{kind} {name}".rstrip())
     retry = servers.start_retry()
+
+    def count_received_bytes() -> int:
+        return sum(map(count_bytes, servers.addresses))
+
     while not servers.closed:
-        received_bytes = sum(map(count_bytes, servers.addresses))
+        bytes_before = count_received_bytes()
         answers = _HedgedRequest(servers, kind, attempt, count_bytes, failures).run()
         if answers:
             return answers[0]
 
-        was_interrupted = failures.any_unreachable and sum(map(count_bytes, servers.addresses)) > received_bytes
+        was_interrupted = failures.any_unreachable and count_received_bytes() > bytes_before
         if was_interrupted:
             retry.reset()
         elif failures.any_not_found:
             return None
+
         if not failures.any_unreachable or not retry.pause():
             raise failures.build_error()
 
@@ -84,11 +89,11 @@ def ask(
 def ask_all(servers: Connections, what: str, attempt: Attempt[T]) -> dict[str, T]:
     """Ask all servers at once, and return their valid answers by address.
 
-    After the first answer, the others have ``Timeouts.lag_s`` for theirs. A server that was late the last time has only
-    ``Timeouts.hedge_s``. Every server without a valid answer is reported, because it may know more than the others.
+    After the first answer, the other servers have ``Timeouts.lag_s`` to answer. A server that was late the last time
+    has only ``Timeouts.hedge_s``. Slow, wrong and unreachable servers are reported, because they may have newer data.
 
     Args:
-        servers: Those to ask.
+        servers: The servers to ask.
         what: The requested item, for messages.
         attempt: Asks one server. It runs on other threads, for all servers at once.
 
@@ -105,10 +110,11 @@ def ask_all(servers: Connections, what: str, attempt: Attempt[T]) -> dict[str, T
         answers = _collect_answers(servers, attempt, failures)
         if answers or failures.any_not_found:
             for address in servers.addresses:
-                reason, details = failures.explain(address)
-                if address not in answers and reason != "missing":
-                    servers.report(address, reason, details)
+                fault, details = failures.explain(address)
+                if address not in answers and fault != "missing":
+                    servers.report(address, fault, details)
             return answers
+
         if not failures.any_unreachable or not retry.pause():
             raise failures.build_error()
 
@@ -118,32 +124,43 @@ def ask_all(servers: Connections, what: str, attempt: Attempt[T]) -> dict[str, T
 def _collect_answers(servers: Connections, attempt: Attempt[T], failures: Failures) -> dict[str, T]:
     """Ask each server once, and return the answers that arrive in time."""
 
-    def answer_in_time(calls: ServerCalls) -> T:
+    def attempt_and_clear_lateness(calls: ServerCalls) -> T:
         answer = attempt(calls)
         servers.late.discard(calls.address)
         return answer
 
-    attempts = _Attempts(servers, answer_in_time, failures)
-    listed = servers.list_servers()
-    for address, stub in listed:
+    attempts = _Attempts(servers, attempt_and_clear_lateness, failures)
+    stubs = servers.list_servers()
+    for address, stub in stubs:
         attempts.start(address, stub)
 
-    timeouts = servers.timeouts
-    answered_s = None
     try:
+        # The grace period begins when the first server answers, or says that it lacks the item.
         while attempts.running:
-            # To say that it lacks an item costs a server nothing, so that answer leaves the others more time.
-            grace_s = timeouts.lag_s if attempts.answers else timeouts.call_s
-            if attempts.running.keys() <= servers.late:
-                grace_s = timeouts.hedge_s
-            if not attempts.wait(None if answered_s is None else answered_s + grace_s - time.monotonic()):
+            attempts.wait(timeout_s=None)
+            if attempts.answers or failures.any_not_found:
+                break
+        grace_start_s = time.monotonic()
+
+        while attempts.running:
+            deadline_s = grace_start_s + _choose_grace_s(servers, attempts)
+            if attempts.wait(deadline_s - time.monotonic()) is None:
                 servers.late.update(attempts.running)
                 break
-            if answered_s is None and (attempts.answers or failures.any_not_found):
-                answered_s = time.monotonic()
     finally:
         attempts.cancel_all()
-    return {address: attempts.answers[address] for address, _ in listed if address in attempts.answers}
+
+    return {address: attempts.answers[address] for address, _ in stubs if address in attempts.answers}
+
+
+def _choose_grace_s(servers: Connections, attempts: _Attempts[T]) -> float:
+    """Return how long the servers that have not replied yet may take after the first reply."""
+    were_all_late = attempts.running.keys() <= servers.late
+    if were_all_late:
+        return servers.timeouts.hedge_s
+
+    # A server can say at once that it lacks an item, so such a reply leaves the other servers more time.
+    return servers.timeouts.lag_s if attempts.answers else servers.timeouts.call_s
 
 
 def _build_closed_error(failures: Failures) -> TransientError:
@@ -160,10 +177,12 @@ class _Attempts(Generic[T]):
 
     def __init__(self, servers: Connections, attempt: Attempt[T], failures: Failures) -> None:
         self._servers = servers
-        self.running: dict[str, ServerCalls] = {}
-        self.answers: dict[str, T] = {}
         self._attempt = attempt
         self._failures = failures
+
+        self.running: dict[str, ServerCalls] = {}
+        self.answers: dict[str, T] = {}
+        # The thread of each attempt puts its calls here when it ends, with its answer or its error.
         self._ended: queue.SimpleQueue[tuple[ServerCalls, Any, Exception | None]] = queue.SimpleQueue()
 
     def start(self, address: str, stub: Any) -> None:
@@ -174,9 +193,15 @@ class _Attempts(Generic[T]):
         threading.Thread(target=context.run, args=(self._run, calls), name="flobc-request", daemon=True).start()
 
     def wait(self, timeout_s: float | None) -> ServerCalls | None:
-        """Wait until an attempt ends, record its answer or failure, and return its calls; None at the timeout."""
+        """Wait until an attempt ends, record its answer or failure, and return its calls; None at the timeout.
+
+        Raises:
+            TransientError: If an attempt has failed, and the client is closed.
+        """
+        if timeout_s is not None:
+            timeout_s = max(0, timeout_s)
         try:
-            calls, answer, error = self._ended.get(timeout=None if timeout_s is None else max(0, timeout_s))
+            calls, answer, error = self._ended.get(timeout=timeout_s)
         except queue.Empty:
             return None
 
@@ -185,13 +210,17 @@ class _Attempts(Generic[T]):
             self.answers[calls.address] = answer
         elif self._servers.closed:
             raise _build_closed_error(self._failures) from error
-        elif not isinstance(error, FAILURES):
+        elif not isinstance(error, FAILURES):  # not the server's fault
             raise error
-        elif not calls.has_caused(error):
-            self._failures.record(calls.address, error)
-            if self._failures.explain(calls.address)[0] == "unreachable":
-                self._servers.reconnect(calls.address)
+        elif not calls.has_caused(error):  # a cancelled attempt has not failed
+            self._record_failure(calls.address, error)
         return calls
+
+    def _record_failure(self, address: str, error: Exception) -> None:
+        self._failures.record(address, error)
+        fault, _ = self._failures.explain(address)
+        if fault == "unreachable":
+            self._servers.reconnect(address)
 
     def cancel_all(self) -> None:
         """End the streams of all running attempts."""
@@ -223,7 +252,7 @@ class _HedgedRequest(Generic[T]):
         self._patience_s = _PATIENCE_DECAY * servers.patience_s.get(kind, 0)
 
         self._changed_s = 0.0  # when a server was last added, or a trial ended
-        self._bytes_before: dict[str, int] = {}  # what each running server had sent by then
+        self._bytes_before: dict[str, int] = {}  # what each running server had sent when the last one was added
 
     def run(self) -> list[T]:
         """Return the first valid answer in a list, which is empty if there is none."""
@@ -234,26 +263,36 @@ class _HedgedRequest(Generic[T]):
         finally:
             attempts.cancel_all()
 
-        if attempts.answers:
-            if attempts.running:
-                self._end_trial()
-            self._servers.patience_s[self._kind] = self._patience_s
-            self._prefer(next(iter(attempts.answers)))
-        return list(attempts.answers.values())
+        if not attempts.answers:
+            return []
+
+        if attempts.running:  # the answer came during a trial
+            self._end_trial()
+        self._servers.patience_s[self._kind] = self._patience_s
+
+        winner, answer = next(iter(attempts.answers.items()))
+        self._prefer(winner)
+        return [answer]
 
     def _step(self) -> None:
-        """Add a server if that is due, and then wait for an attempt to end, or for the next decision."""
-        running = self._attempts.running
+        """Ask another server if that is due, and then wait until an attempt ends or the next decision is due."""
+        attempts = self._attempts
         interval_s = max(self._servers.timeouts.hedge_s, self._patience_s)
-        if self._waiting and (not running or time.monotonic() >= self._changed_s + interval_s):
+        if self._waiting and (not attempts.running or time.monotonic() >= self._changed_s + interval_s):
             self._add_server()
 
-        timeout_s = self._changed_s + interval_s - time.monotonic() if self._waiting else None
-        ended = self._attempts.wait(_TRIAL_POLL_S if len(running) > 1 else timeout_s)
+        if len(attempts.running) > 1:
+            timeout_s = _TRIAL_POLL_S
+        elif self._waiting:
+            timeout_s = self._changed_s + interval_s - time.monotonic()  # until the next server is due
+        else:
+            timeout_s = None
+
+        ended = attempts.wait(timeout_s)
         if ended is None:
             self._keep_fastest()
-        elif not self._attempts.answers:
-            self._take_back(ended)
+        elif not attempts.answers:
+            self._handle_unanswered(ended)
 
     def _add_server(self) -> None:
         address = self._waiting.popleft()
@@ -261,30 +300,38 @@ class _HedgedRequest(Generic[T]):
         self._changed_s = time.monotonic()
         self._attempts.start(address, self._stubs[address])
 
-    def _take_back(self, ended: ServerCalls) -> None:
-        """Let a server wait for its next turn, unless its answer was wrong. It may have the item by then."""
+    def _handle_unanswered(self, ended: ServerCalls) -> None:
+        """Handle an attempt that has ended without a valid answer. If it has failed, ask the next server at once.
+
+        A server whose answer was wrong is reported. Any other server is queued again, because it may answer later.
+        """
         is_wrong = self._failures.is_wrong(ended.address)
         if is_wrong:
             self._servers.report(ended.address, *self._failures.explain(ended.address))
         else:
             self._waiting.append(ended.address)
 
-        if is_wrong or not ended.is_cancelled:
+        has_failed = is_wrong or not ended.is_cancelled
+        if has_failed:
             self._not_failed.discard(ended.address)
             if self._waiting and self._waiting[0] in self._not_failed:
                 self._add_server()
 
     def _keep_fastest(self) -> None:
-        """End a trial in which enough has arrived, and cancel the downloads of all servers but the fastest."""
+        """End the trial once ``TRIAL_BYTES`` have arrived, and cancel the downloads of all servers but the fastest."""
         running = {address: calls for address, calls in self._attempts.running.items() if not calls.is_cancelled}
-        gains = {address: self._count_bytes(address) - self._bytes_before[address] for address in running}
-        if len(running) < 2 or sum(gains.values()) < TRIAL_BYTES:
+        trial_bytes = {address: self._count_bytes(address) - self._bytes_before[address] for address in running}
+        if len(running) < 2 or sum(trial_bytes.values()) < TRIAL_BYTES:
             return
 
-        gains[max(running, key=self._count_bytes)] *= _SWITCH_FACTOR
-        del running[max(gains, key=gains.__getitem__)]
-        for calls in running.values():
-            calls.cancel()
+        # The server that has sent the most so far keeps the download, unless another one is much faster.
+        furthest = max(running, key=self._count_bytes)
+        trial_bytes[furthest] *= _SWITCH_FACTOR
+        fastest = max(trial_bytes, key=trial_bytes.__getitem__)
+
+        for address, calls in running.items():
+            if address != fastest:
+                calls.cancel()
         self._end_trial()
 
     def _end_trial(self) -> None:
@@ -294,7 +341,7 @@ class _HedgedRequest(Generic[T]):
         self._changed_s = now_s
 
     def _prefer(self, winner: str) -> None:
-        """Ask the winner first from now on, and report the servers that stood before it."""
+        """Ask the winner first from now on, and report the servers that were asked before it."""
         addresses = list(self._stubs)
         for address in addresses[: addresses.index(winner)]:
             if not self._failures.is_wrong(address):  # a wrong answer was reported at once

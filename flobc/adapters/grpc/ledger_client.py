@@ -82,7 +82,8 @@ class LedgerClient:
         self._stream_s = timeouts.stream_s
 
         self._genesis: Genesis | None = None
-        self._light_clients: dict[str, LightClient] = {}  # by address; empty if there is no choice to make
+        # By address. They exist only after ``pin_genesis``, and only if there are several ledgers to choose from.
+        self._light_clients: dict[str, LightClient] = {}
 
     def pin_genesis(self, genesis: Genesis) -> None:
         """From now on, skip each ledger whose answer this genesis does not prove."""
@@ -90,7 +91,7 @@ class LedgerClient:
             return
         self._genesis = genesis
 
-        # Each ledger must prove its own blocks, so that a liar cannot make those of another one look unproven.
+        # Each ledger gets its own light client, so that a liar cannot make another ledger's blocks look unproven.
         addresses = self._servers.addresses
         if len(addresses) > 1:
             self._light_clients = {
@@ -254,7 +255,9 @@ class LedgerClient:
         answers = ask_all(self._servers, "the genesis", attempt)
         geneses = {address: decode_genesis(data, self._name) for address, data in answers.items()}
         if len(set(answers.values())) > 1:
-            chains = ", ".join(f"{address} has {get_chain_id(each).hex()[:12]}" for address, each in geneses.items())
+            chains = ", ".join(
+                f"{address} has {get_chain_id(genesis).hex()[:12]}" for address, genesis in geneses.items()
+            )
             raise DataError(f"The ledgers serve different chains ({chains}); name only those of the expected one.")
         return next(iter(geneses.values()), None)
 
@@ -265,23 +268,26 @@ class LedgerClient:
             answer = calls.GetBest(ledger_pb2.GetBestRequest(), timeout=self._call_s)
             block = _decode_certified(answer.block)
             child = _decode_certified(answer.child)
+
             if self._light_clients:
                 self._check(calls, block)  # an export of the model needs this certificate too
-                parent = compute_header_digest(block.header)
-                client = self._light_clients[calls.address]
-                client.require_link(child.header, child.certificate, parent, block.height + 1)
+                block_digest = compute_header_digest(block.header)
+                light_client = self._light_clients[calls.address]
+                light_client.require_link(child.header, child.certificate, block_digest, block.height + 1)
             return BestModel(block.certified_header, child.certified_header)
 
+        candidates = ask_all(self._servers, "the best model", attempt).values()
+
         best = None
-        candidates = sorted(ask_all(self._servers, "the best model", attempt).values(), key=lambda each: each.height)
-        for candidate in candidates:
+        for candidate in sorted(candidates, key=lambda model: model.height):
             best = candidate if best is None else choose_best(best, candidate.block, candidate.child)
         return best
 
     def get_study(self, check: Callable[[bytes], object] = lambda _: None) -> bytes | None:
         """Return the content of the chain's ``study.json``, or None. The caller must check it.
 
-        Of several ledgers, each one is skipped for whose answer ``check`` raises DataError.
+        Args:
+            check: Raises DataError for an invalid answer. If there are several ledgers, its ledger is then skipped.
         """
         request = ledger_pb2.GetStudyRequest()
 
@@ -291,19 +297,20 @@ class LedgerClient:
                 check(proof)
             return proof
 
-        return next(iter(ask_all(self._servers, "the study", attempt).values()), None)
+        proofs = ask_all(self._servers, "the study", attempt)
+        return next(iter(proofs.values()), None)
 
     def get_checkpoint(self) -> Checkpoint | None:
-        """Return the checkpoint from which all ledgers have the chain, or None. The caller must check it.
+        """Return the newest of the checkpoints at which the ledgers' chains begin, or None. The caller must check it.
 
-        A ledger that claims to have older blocks than the others could withhold them, so the newest checkpoint counts.
+        An older checkpoint would make the reader depend on the ledgers that claim older blocks, and may withhold them.
         """
         request = ledger_pb2.GetCheckpointRequest()
 
         def attempt(calls: ServerCalls) -> Checkpoint:
             checkpoint = download_checkpoint(partial(calls.GetCheckpoint, request), self._stream_s)
             if self._light_clients:
-                resume(self._light_clients[calls.address].genesis, checkpoint)
+                resume(self._light_clients[calls.address].genesis, checkpoint)  # raises if it is not proved
             return checkpoint
 
         checkpoints = ask_all(self._servers, "a checkpoint", attempt).values()
@@ -319,6 +326,7 @@ class LedgerClient:
             self._light_clients[calls.address].require_certified(item.header, item.certificate)
 
     def _fetch_head(self, calls: ServerCalls) -> Block | None:
+        """Return one ledger's newest block with an empty body, or None if the ledger has only the genesis."""
         try:
             head = _decode_certified(calls.GetHead(ledger_pb2.GetHeadRequest(), timeout=self._call_s).block)
         except grpc.RpcError as error:
@@ -369,21 +377,25 @@ class LedgerClient:
     def _open_stream(
         self, calls: ServerCalls, height: int, *, keys: Sequence[bytes], announcements: StepAnnouncements | None
     ) -> Iterator[FollowedBlock]:
-        """Yield one ledger's consecutive blocks. Each may come after one announcement of its step."""
+        """Yield one ledger's consecutive blocks, and pass on at most one announcement of a step before each block."""
         request = ledger_pb2.FollowRequest(from_height=height, for_trainer=announcements is not None, keys=keys)
         call = calls.Follow(request, timeout=self._stream_s)
-        announced_height = 0
+
+        is_announced = False
         try:
             for response in call:
-                if announcements is not None and response.next_step and announced_height < height:
-                    announced_height = height
+                if announcements is not None and response.next_step and not is_announced:
+                    is_announced = True
                     announcements.add(calls.address, height, response.next_step)
                     continue
 
                 if len(response.state) > MAX_ATTACHED_BYTES:
                     raise DataError(f"its state has {len(response.state)} bytes, above {MAX_ATTACHED_BYTES}")
-                yield FollowedBlock(_require_height(_decode_certified(response.block), height), response.state)
+                block = _require_height(_decode_certified(response.block), height)
+                yield FollowedBlock(block, response.state)
+
                 height += 1
+                is_announced = False
         finally:
             call.cancel()
 

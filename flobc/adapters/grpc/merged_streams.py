@@ -54,16 +54,15 @@ class MergedStreams:
         self._next_block: FollowedBlock | None = None
         self._calls: dict[str, ServerCalls] = {}
         self._heights = dict.fromkeys(servers.addresses, height - 1)  # of each ledger's newest block in its stream
-        self._bug: Exception | None = None
+        self._bug: Exception | None = None  # an unexpected error on a ledger's thread
 
         self._failures = Failures(f"blocks from {height} on")
         self._failing_since_s: dict[str, float] = {}
         self._due_height = height - 1  # all ledgers should have sent this block by ``_due_s``
         self._due_s = 0.0
 
-        # A ledger that has deleted the next block has proved that the chain has this height.
-        self._proven_height = 0
-        self._waited_s = 0.0
+        self._proven_height = 0  # the newest certified block of a ledger that has deleted the next block
+        self._waited_s = 0.0  # how long the reader has waited for blocks that are proven to exist
 
     def __iter__(self) -> Iterator[FollowedBlock]:
         """Yield each block once, in order, until the client is closed.
@@ -94,8 +93,11 @@ class MergedStreams:
                 if self._servers.closed:
                     return None
 
-                is_behind = self._next_height <= self._proven_height
-                self._waited_s = self._waited_s + time.monotonic() - start_s if is_behind else 0
+                if self._next_height <= self._proven_height:
+                    self._waited_s += time.monotonic() - start_s
+                else:
+                    self._waited_s = 0.0
+
                 self._require_source()
                 self._report_lagging()
 
@@ -105,7 +107,11 @@ class MergedStreams:
             return block
 
     def _require_source(self) -> None:
-        """Raise the ledgers' error if all fail, or if those that still have deleted blocks send them slowly."""
+        """Raise an error if no ledger can be expected to send the next block.
+
+        That is so if all ledgers have failed for ``Timeouts.retry_s``. It is also so if one ledger has deleted blocks,
+        and the reader has waited ``Timeouts.lag_s`` for the other ledgers to send them.
+        """
         if self._bug is not None:
             raise self._bug
 
@@ -113,7 +119,9 @@ class MergedStreams:
         failing_since_s = self._failing_since_s
         all_fail = len(failing_since_s) == len(self._heights)
         have_failed_long = all_fail and time.monotonic() >= max(failing_since_s.values()) + timeouts.retry_s
-        if self._next_block is None and (have_failed_long or self._waited_s > timeouts.lag_s):
+        has_waited_long = self._waited_s > timeouts.lag_s
+
+        if self._next_block is None and (have_failed_long or has_waited_long):
             raise self._failures.build_error()
 
     def _report_lagging(self) -> None:
@@ -125,6 +133,7 @@ class MergedStreams:
         for address, height in self._heights.items():
             if height < self._due_height:
                 self._servers.report(address, "behind", f"It has not sent block {self._due_height}.")
+
         self._due_height = self._next_height - 1
         self._due_s = now_s + self._servers.timeouts.lag_s
 
@@ -146,10 +155,13 @@ class MergedStreams:
                 self._bug = error
                 return
 
-            # The chain may be idle, but the address may also have another replica that is not stale.
-            if self._heights[address] < height and not self._ended.is_set():
+            # Without a block, either the chain is idle or this replica is stale. A new connection may reach another.
+            has_sent_block = self._heights[address] >= height
+            if not has_sent_block and not self._ended.is_set():
                 self._servers.reconnect(address)
-            pause_s = min(max(2 * pause_s, _FIRST_PAUSE_S), _LONGEST_PAUSE_S) if has_failed else 0
+
+            backoff_s = min(max(2 * pause_s, _FIRST_PAUSE_S), _LONGEST_PAUSE_S)
+            pause_s = backoff_s if has_failed else 0
 
     def _read(self, calls: ServerCalls, height: int) -> bool:
         """Read one stream to its end, and return whether it failed. An idle stream ends at its deadline."""
@@ -159,14 +171,16 @@ class MergedStreams:
                 self._offer(calls, block)
         except FAILURES as error:
             code = error.code() if isinstance(error, grpc.RpcError) else None
-            # A server can send this status at any time, so the time is checked too.
-            if code is grpc.StatusCode.DEADLINE_EXCEEDED and time.monotonic() > start_s + _FIRST_PAUSE_S:
+
+            # A server can also send this status itself. If it does so at once, the stream has failed and was not idle.
+            was_idle = code is grpc.StatusCode.DEADLINE_EXCEEDED and time.monotonic() > start_s + _FIRST_PAUSE_S
+            if was_idle:
                 with self._changed:
                     self._failing_since_s.pop(calls.address, None)
                 return False
 
             self._record_failure(calls, error, start_s)
-            if code is grpc.StatusCode.DATA_LOSS:
+            if code is grpc.StatusCode.DATA_LOSS:  # the ledger no longer has the requested block
                 self._learn_height(calls)
         else:
             self._record_failure(calls, None, start_s)
@@ -180,6 +194,8 @@ class MergedStreams:
         with self._changed:
             self._heights[calls.address] = block.height
             self._failing_since_s.pop(calls.address, None)
+
+            # Wait until the reader has taken the previous block, or this block is no longer needed.
             self._changed.wait_for(
                 lambda: self._next_block is None or block.height < self._next_height or self._ended.is_set()
             )
@@ -199,9 +215,10 @@ class MergedStreams:
             else:
                 self._failures.record(address, error)
 
-            # A stream that has lasted is no part of an earlier outage, even if the chain had no block for it.
+            # A stream that stayed open for long has ended any earlier outage, even if the chain had no block for it.
             now_s = time.monotonic()
-            if address not in self._failing_since_s or now_s > start_s + self._servers.timeouts.call_s:
+            was_open_long = now_s > start_s + self._servers.timeouts.call_s
+            if address not in self._failing_since_s or was_open_long:
                 self._failing_since_s[address] = now_s
 
             # The other ledgers may be stale, so this report can be the only sign of why no block comes.
@@ -210,7 +227,7 @@ class MergedStreams:
                 self._servers.report(address, *self._failures.explain(address))
 
     def _learn_height(self, calls: ServerCalls) -> None:
-        """Ask a ledger that lacks the next block how far the chain is, so that the others cannot hide it."""
+        """Record the height of a ledger that lacks the next block, so that no other can pretend the chain is idle."""
         try:
             height = self._read_height(calls)
         except FAILURES:  # its stream's failure is recorded already

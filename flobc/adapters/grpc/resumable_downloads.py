@@ -81,8 +81,8 @@ class Downloads(Generic[T]):
             grpc.RpcError: If its stream fails, or brings nothing before its deadline.
         """
         while True:
-            download = self._take(address)
-            received_bytes = download.received_bytes
+            download = self._assign(address)
+            bytes_before = download.received_bytes
             try:
                 return download.run(call)
             except DataError:
@@ -92,29 +92,36 @@ class Downloads(Generic[T]):
                     raise
                 self._inherited.remove(address)  # the wrong parts may be the other server's, so begin again
             except grpc.RpcError as error:
-                if error.code() is grpc.StatusCode.UNAVAILABLE:
-                    with self._lock:
-                        self._unreachable.add(address)
-                if error.code() is grpc.StatusCode.NOT_FOUND:
-                    # A ledger takes back pieces that it could not check. They count as no progress, because a liar
-                    # could otherwise keep a client retrying for ever.
-                    with self._lock:
-                        self._by_address[address] = self._create()
-                if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED or download.received_bytes == received_bytes:
+                self._record_failure(address, error.code())
+
+                # A long download can outlast a stream's deadline, so it resumes as long as it makes progress.
+                has_progressed = download.received_bytes != bytes_before
+                if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED or not has_progressed:
                     raise
 
-    def _take(self, address: str) -> Download[T]:
-        """Return a server's download. At its first request, it takes over that of an unreachable server."""
+    def _record_failure(self, address: str, code: grpc.StatusCode) -> None:
+        with self._lock:
+            if code is grpc.StatusCode.UNAVAILABLE:
+                self._unreachable.add(address)
+            elif code is grpc.StatusCode.NOT_FOUND:
+                # With this status, a ledger withdraws pieces that it could not check. They do not count as progress,
+                # because a liar could otherwise keep a client retrying for ever.
+                self._by_address[address] = self._create()
+
+    def _assign(self, address: str) -> Download[T]:
+        """Return a server's download. A new server inherits the largest download of an unreachable server, if any."""
         with self._lock:
             self._unreachable.discard(address)
-            if address not in self._by_address:
-                donor = max(self._unreachable, key=self._count_held, default=None)
-                if donor is None or not self._count_held(donor):
-                    self._by_address[address] = self._create()
-                else:
-                    self._replace(address, self._by_address[donor])
-                    self._replace(donor, self._create())
-                    self._inherited.add(address)
+            if address in self._by_address:
+                return self._by_address[address]
+
+            donor = max(self._unreachable, key=self._count_held, default=None)
+            if donor is None or not self._count_held(donor):
+                self._by_address[address] = self._create()
+            else:
+                self._replace(address, self._by_address[donor])
+                self._replace(donor, self._create())
+                self._inherited.add(address)
             return self._by_address[address]
 
     def _count_held(self, address: str) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from typing import NamedTuple
 
 from flobc.adapters.grpc.connections import Connections
 from flobc.protocol.blocks import Header
@@ -11,6 +12,11 @@ from flobc.protocol.blocks import Header
 DISTRUST_BLOCKS = 100
 """A ledger whose announcement was false is ignored for this many blocks. Not for ever, because an honest one can be
 wrong if Kafka loses the log."""
+
+
+class _Announcement(NamedTuple):
+    address: str
+    step_digest: bytes
 
 
 class StepAnnouncements:
@@ -31,25 +37,33 @@ class StepAnnouncements:
 
         self._lock = threading.Lock()
         self._next_height = height
-        self._unchecked: dict[int, tuple[str, bytes]] = {}  # the ledger's address and the digest, by height
+        self._unchecked: dict[int, _Announcement] = {}  # by height
 
     def add(self, address: str, height: int, digest: bytes) -> None:
-        """Take a ledger's announcement for the next block of its stream."""
-        ignored_until = self._servers.ignored_until_height
-        heard = next((each for each, _ in self._servers.list_servers() if ignored_until.get(each, 0) < height), None)
+        """Pass on the chosen ledger's first announcement for a coming block, and ignore all other announcements."""
+        if address != self._choose_ledger(height):
+            return
 
         with self._lock:
-            if address != heard or height < self._next_height or height in self._unchecked:
+            if height < self._next_height or height in self._unchecked:
                 return
-            self._unchecked[height] = (address, digest)
+            self._unchecked[height] = _Announcement(address, digest)
         self._on_step(height, digest)
+
+    def _choose_ledger(self, height: int) -> str | None:
+        """Return the address of the first ledger that is not ignored at this height, or None."""
+        for address, _ in self._servers.list_servers():
+            if height > self._servers.ignored_until_height.get(address, 0):
+                return address
+        return None
 
     def check(self, header: Header) -> None:
         """Compare the next certified block with its announcement, and report a ledger that has made a false one."""
         with self._lock:
             self._next_height = header.height + 1
-            address, digest = self._unchecked.pop(header.height, ("", header.model_step))
+            announcement = self._unchecked.pop(header.height, None)
 
-        if digest != header.model_step:
+        if announcement is not None and announcement.step_digest != header.model_step:
+            address = announcement.address
             self._servers.ignored_until_height[address] = header.height + DISTRUST_BLOCKS
             self._servers.report(address, "wrong", f"It announced another step than block {header.height} names.")

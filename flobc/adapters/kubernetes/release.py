@@ -163,9 +163,9 @@ class Release:
         """Store an immutable copy of a ConfigMap, unless that was done before.
 
         Args:
-            name: The original, whose labels and entries the copy gets.
-            new_name: The copy.
-            entries: Replace the original's binary entries of these names.
+            name: The name of the original, whose labels and entries the copy gets.
+            new_name: The name of the copy.
+            entries: Binary entries that the copy gets instead of the original's entries with the same names.
             annotations: All annotations of the copy.
 
         Raises:
