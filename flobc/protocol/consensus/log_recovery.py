@@ -117,7 +117,7 @@ def build_recovery_records(sender: Identity, locked: LockedRound) -> list[LogRec
     """Return the signed records that take a log to this round, in the order in which to write them (CHAIN-22)."""
     header = locked.header
     reconfigurations = list(locked.reconfigurations)
-    if sender.public_key not in header.validators:  # this very block appoints it
+    if sender.public_key not in header.validators:  # this round's block appoints the sender, so it is part of the proof
         reconfigurations.append(CertifiedHeader(header, locked.certificate))
 
     records: list[LogRecord] = [
@@ -154,12 +154,16 @@ def _pack_signatures(messages: Sequence[Seal] | Sequence[Ready]) -> bytes:
 
 
 def _unpack_signatures(data: bytes, max_signers: int) -> list[tuple[bytes, bytes]]:
-    """Return the keys and signatures in ``data``."""
+    """Return the pairs of key and signature that ``_pack_signatures`` has packed.
+
+    Raises:
+        RemoteProtocolError: ``data`` has an incomplete pair, or more than ``max_signers`` pairs.
+    """
     if len(data) % _SIGNER_BYTES or len(data) > max_signers * _SIGNER_BYTES:
         raise RemoteProtocolError("CHAIN-6", expected=f"at most {max_signers} signatures", actual=f"{len(data)} bytes")
 
-    items = (data[start : start + _SIGNER_BYTES] for start in range(0, len(data), _SIGNER_BYTES))
-    return [(item[:PUBLIC_KEY_BYTES], item[PUBLIC_KEY_BYTES:]) for item in items]
+    pairs = (data[start : start + _SIGNER_BYTES] for start in range(0, len(data), _SIGNER_BYTES))
+    return [(pair[:PUBLIC_KEY_BYTES], pair[PUBLIC_KEY_BYTES:]) for pair in pairs]
 
 
 def _unpack_certificate(state: ChainState, header: Header, data: bytes) -> CertifiedHeader:
@@ -192,7 +196,7 @@ def is_behind(state: ChainState, locked: LockedRound) -> bool:
     return _get_progress(state) < locked.progress
 
 
-def _get_known(state: ChainState) -> Reconfigurations:
+def _get_known_reconfigurations(state: ChainState) -> Reconfigurations:
     """Return the reconfigurations that this log has certified or proved.
 
     Verification starts from them, not from the genesis. Otherwise validators that have since been removed could sign
@@ -202,29 +206,48 @@ def _get_known(state: ChainState) -> Reconfigurations:
 
 
 def may_send_pieces(state: ChainState, key: bytes) -> bool:
-    """Return whether a key is in force, or has sealed or was appointed by the newest proved reconfiguration."""
+    """Return whether a key may send recovery pieces.
+
+    The validators in force may. So may the old and the new validators of the newest proved reconfiguration.
+    """
     if key in state.validators:
         return True
-    proved = state.recovery.reconfigurations
-    return bool(proved) and key in _list_senders(proved[-1].header, is_certified=True)
+
+    reconfigurations = state.recovery.reconfigurations
+    return bool(reconfigurations) and key in _list_senders(reconfigurations[-1].header, is_certified=True)
 
 
 def apply_reconfiguration_proof(state: ChainState, proof: ReconfigurationProof) -> ChainState:
-    """Learn the next reconfiguration from before the log was lost, and so who may restore it (CHAIN-53).
+    """Record the next reconfiguration of the lost log, so that its validators may send recovery pieces (CHAIN-53).
 
     Raises:
         RemoteProtocolError: It is not the next reconfiguration, or no quorum has sealed it.
     """
-    known = _get_known(state)
-    if proof.height <= max(state.height, get_configured_at(known)):
+    reconfigurations = _get_known_reconfigurations(state)
+    if proof.height <= max(state.height, get_configured_at(reconfigurations)):
         raise RemoteProtocolError(
             "CHAIN-53", expected="a block that the log has not reached", actual=f"height {proof.height}"
         )
 
-    # Any key can write this record, so a quorum's seals are verified before the header is decoded. They are counted
-    # first, so that a forgery must be as long as a true proof to cost a signature check.
-    _, configuration = find_configuration(state.genesis, known, proof.height)
+    # Any client can write this record, so its seals are verified before its header is decoded.
+    _validate_proof_seals(state, reconfigurations, proof)
+    header = decode(Header, proof.header)
+    if header.next_configuration is None or header.height != proof.height:
+        raise RemoteProtocolError("CHAIN-53", expected=f"a reconfiguration at {proof.height}", actual="another block")
+
+    certified = _unpack_certificate(state, header, proof.signatures)
+    with _refusing("CHAIN-53", expected="a certified block"):
+        require_quorum(state.genesis, reconfigurations, header, certified.certificate)
+
+    return replace(state, recovery=replace(state.recovery, reconfigurations=(*reconfigurations, certified)))
+
+
+def _validate_proof_seals(state: ChainState, reconfigurations: Reconfigurations, proof: ReconfigurationProof) -> None:
+    """Check that a quorum of the validators at a proof's height has sealed its encoded header (CHAIN-53)."""
+    _, configuration = find_configuration(state.genesis, reconfigurations, proof.height)
     signatures = dict(_unpack_signatures(proof.signatures, len(configuration.validators)))
+
+    # The signers are counted first, so that a forgery must be as long as a true proof to cost a signature check.
     if len(signatures.keys() & configuration.validators) < configuration.quorum:
         raise RemoteProtocolError("CHAIN-53", expected="a quorum of known validators", actual="fewer")
 
@@ -232,15 +255,6 @@ def apply_reconfiguration_proof(state: ChainState, proof: ReconfigurationProof) 
     seals = (Seal(state.chain, key, proof.height, digest, signature) for key, signature in signatures.items())
     if not all(seal.validator in configuration.validators and verify_message(seal) for seal in seals):
         raise RemoteProtocolError("CHAIN-53", expected="seals of known validators", actual="another")
-
-    header = decode(Header, proof.header)
-    if header.next_configuration is None or header.height != proof.height:
-        raise RemoteProtocolError("CHAIN-53", expected=f"a reconfiguration at {proof.height}", actual="another block")
-    certified = _unpack_certificate(state, header, proof.signatures)
-    with _refusing("CHAIN-53", expected="a certified block"):
-        require_quorum(state.genesis, known, header, certified.certificate)
-
-    return replace(state, recovery=replace(state.recovery, reconfigurations=(*known, certified)))
 
 
 def apply_recovery_piece(state: ChainState, piece: RecoveryPiece) -> ChainState:
@@ -273,8 +287,8 @@ def apply_recovery_piece(state: ChainState, piece: RecoveryPiece) -> ChainState:
     try:
         return _continue_from(state, attempt, decode(RoundContent, b"".join(pieces)))
     except (RemoteProtocolError, VerificationError):
-        # The sender has signed false content. The record is valid and ends the attempt, because a rejected record
-        # changes nothing, so that each copy of it would be decoded again.
+        # The sender has signed false content. The record is still accepted, and ends the attempt. Rejecting it would
+        # leave the state unchanged, so the content would be decoded again for each copy of the record.
         return _store_attempt(state, piece, replace(attempt, pieces=None))
 
 
@@ -282,7 +296,9 @@ def _validate_needed(state: ChainState, header: Header, *, is_certified: bool) -
     """Check that a round would take the log forward."""
     closed = state.closed
     is_closed_round = closed is not None and closed.template.log_digest == header.log_digest
-    if is_closed_round or (header.height, is_certified) <= max(_get_progress(state), state.recovery.progress):
+    log_progress = max(_get_progress(state), state.recovery.progress)
+
+    if is_closed_round or (header.height, is_certified) <= log_progress:
         raise RemoteProtocolError(
             "CHAIN-21", expected="a round that the log has not reached", actual=f"height {header.height}"
         )
@@ -295,46 +311,60 @@ def _begin_attempt(state: ChainState, piece: RecoveryPiece) -> RecoveryAttempt:
     is_certified = proof.result is None
     _validate_needed(state, header, is_certified=is_certified)
 
-    is_named = (piece.height, piece.header) == (header.height, compute_header_digest(header))
-    if not is_named or piece.validator not in _list_senders(header, is_certified=is_certified):
+    piece_names_header = (piece.height, piece.header) == (header.height, compute_header_digest(header))
+    if not piece_names_header or piece.validator not in _list_senders(header, is_certified=is_certified):
         raise RemoteProtocolError(
             "CHAIN-21", expected=f"round {piece.height} from one of its validators", actual="another"
         )
 
     # A sender's rounds only move forward. It may have several of one height if Kafka was lost twice.
     for digest, earlier in state.recovery.attempts.get(piece.validator, {}).items():
-        is_repeated = digest == piece.header and bool(earlier.block.certificate) >= is_certified
+        adds_certificate = is_certified and not earlier.block.certificate
+        is_repeated = digest == piece.header and not adds_certificate
         if is_repeated or earlier.block.header.height > header.height:
             raise RemoteProtocolError("CHAIN-54", expected="a new round of this sender", actual="an earlier one")
 
-    known = _get_known(state)
     with _refusing("CHAIN-21", expected="a round that a quorum has locked"):
-        if proof.result is None:
-            block = _unpack_certificate(state, header, proof.signatures)
-            require_quorum(state.genesis, known, header, block.certificate)
-        else:
-            block = CertifiedHeader(header, certificate=())
-            signers = _unpack_signatures(proof.signatures, len(header.validators))
-            readys = [Ready(state.chain, key, header.height, piece.header, proof.result, item) for key, item in signers]
-            require_quorum(state.genesis, known, header, readys)
+        return _verify_round_proof(state, proof, header_digest=piece.header)
 
-        parent = _unpack_certificate(state, proof.parent, proof.parent_signatures)
-        if header.height > 1:  # the parent of block 1 is the genesis, which has no certificate
-            require_quorum(state.genesis, known, parent.header, parent.certificate)
+
+def _verify_round_proof(state: ChainState, proof: RoundProof, header_digest: bytes) -> RecoveryAttempt:
+    """Verify the signatures of a round and of its parent, and return an attempt without content.
+
+    Raises:
+        VerificationError: No quorum has locked or certified the round, or no quorum has certified its parent.
+        RemoteProtocolError: The signatures are not well formed.
+    """
+    header = proof.header
+    reconfigurations = _get_known_reconfigurations(state)
+
+    if proof.result is None:
+        block = _unpack_certificate(state, header, proof.signatures)
+        require_quorum(state.genesis, reconfigurations, header, block.certificate)
+    else:
+        block = CertifiedHeader(header, certificate=())
+        readys = [
+            Ready(state.chain, key, header.height, header_digest, proof.result, signature)
+            for key, signature in _unpack_signatures(proof.signatures, len(header.validators))
+        ]
+        require_quorum(state.genesis, reconfigurations, header, readys)
+
+    parent = _unpack_certificate(state, proof.parent, proof.parent_signatures)
+    if header.height > 1:  # the parent of block 1 is the genesis, which has no certificate
+        require_quorum(state.genesis, reconfigurations, parent.header, parent.certificate)
     return RecoveryAttempt(parent, block)
 
 
 def _store_attempt(state: ChainState, piece: RecoveryPiece, attempt: RecoveryAttempt) -> ChainState:
     """Store the attempt of a piece's sender, and drop this sender's attempts at lower heights."""
-    attempts = state.recovery.attempts
     height = attempt.block.header.height
-    kept = {
-        digest: earlier
-        for digest, earlier in attempts.get(piece.validator, {}).items()
-        if earlier.block.header.height == height
+    earlier_attempts = state.recovery.attempts.get(piece.validator, {})
+    sender_attempts = {
+        digest: earlier for digest, earlier in earlier_attempts.items() if earlier.block.header.height == height
     }
+    sender_attempts[piece.header] = attempt
 
-    attempts = attempts | {piece.validator: kept | {piece.header: attempt}}
+    attempts = state.recovery.attempts | {piece.validator: sender_attempts}
     return replace(state, recovery=replace(state.recovery, attempts=attempts))
 
 
@@ -348,4 +378,4 @@ def _continue_from(state: ChainState, attempt: RecoveryAttempt, content: RoundCo
     header = attempt.block.header
     core = decode_state(content.core, header.state)
     block = Block(header, attempt.block.certificate, decode(Body, content.body))
-    return build_closed_state(state.genesis, _get_known(state), attempt.parent, block, core)
+    return build_closed_state(state.genesis, _get_known_reconfigurations(state), attempt.parent, block, core)
