@@ -315,11 +315,10 @@ def _pack_members(plain_form: _Form, members: Mapping[int, Any]) -> _Form:
 
     def read(reader: _Reader) -> tuple[Any, ...]:
         codes = _read_bytes(reader)
-        if members.keys() >= set(codes):
-            return tuple(map(members.__getitem__, codes))
-
-        unknown_code = min(set(codes) - members.keys())
-        raise RemoteProtocolError("WIRE-4", expected="a known code", actual=str(unknown_code))
+        unknown_codes = set(codes).difference(members)
+        if unknown_codes:
+            raise RemoteProtocolError("WIRE-4", expected="a known code", actual=str(min(unknown_codes)))
+        return tuple(map(members.__getitem__, codes))
 
     return _Form(plain_form.write, read, 4)
 

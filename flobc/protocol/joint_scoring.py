@@ -143,8 +143,9 @@ def compute_effects(
     usual_scores = sorted(itertools.compress(scores, is_established))
     usual_length = median_low(itertools.compress(lengths, is_established))
 
-    # If the step is too long, or the validator lacks most kinds of data, it undoes most updates through no fault of
-    # theirs. But a third of the trainers can be most of a round's updates, and must not excuse each other.
+    # If the step is too long, or the validator lacks most kinds of data, even most honest updates score below 0. So the
+    # harm at the median score is forgiven. But attackers, up to a third of the trainers, can send most of a round's
+    # updates. So the position moves up to that third, and attackers cannot excuse each other.
     position = max(len(usual_scores) // 2, active // 3)
     shared_harm = max(0, -usual_scores[position]) if position < len(usual_scores) else 0
 
@@ -228,13 +229,14 @@ def compute_evidence(
         believed_gains = sorted(gains)[doubted : len(gains) - doubted]
         mean_gains.append(sum(believed_gains) // len(believed_gains))
 
-    # Harm is no evidence if it is below the noise level. Nor is half of what cancels in this round, because a site with
-    # its own classes pulls against all others. With all of it, late attackers kept their weight.
+    # Harm below the noise level is tolerated. So is half of the effect by which honest updates cancel each other,
+    # because a site with its own classes pulls against all others. Tolerating all of it let late attackers keep weight.
     usual_effect = compute_usual_effect(effects)
     cancelling_ppm = _compute_cancelling_share(progress)
     tolerance = (noise * PPM + usual_effect * cancelling_ppm // 2) // max(1, noise + usual_effect)
 
-    # Neither is harm on which validators disagree. With their whole disagreement, attackers stalled alike validators.
+    # Half of the validators' disagreement is tolerated too. Tolerating all of it let attackers stall the model even if
+    # the validators had similar data.
     tolerance += _measure_disagreement(gains_by_validator, mean_gains, is_established) // 2
 
     # The tolerance shrinks with the trust, or an attacker would keep the weight at which its harm just passes.
@@ -254,7 +256,10 @@ def _compute_gains(effects: Effects, noise: int) -> list[int]:
 def _measure_disagreement(
     gains_by_validator: Sequence[Sequence[int]], mean_gains: Sequence[int], is_established: Sequence[bool]
 ) -> int:
-    """Return how far the median validator's gains of the established trainers lie from the mean gains, in 1e-6."""
+    """Return how much the validators disagree about the established trainers' updates, in 1e-6 (JOINT-7).
+
+    Each validator's gains have a mean absolute distance from the mean gains. The result is the lower median of these.
+    """
     distances = []
     for gains in gains_by_validator:
         differences = (abs(gain - mean_gain) for gain, mean_gain in zip(gains, mean_gains, strict=True))

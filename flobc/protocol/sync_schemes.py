@@ -211,7 +211,9 @@ def has_enough(params: SyncParams, view: RoundView) -> bool:
 
 
 def count_needed(params: SyncParams, num_due: int) -> int:
-    """Return of how many among this many due trainers a round needs an update; a plug-in may ask for fewer (SYNC-30).
+    """Return how many of ``num_due`` due trainers must have an update in a round (SYNC-30).
+
+    A plug-in may lower this number for a round (``count_needed_in_round``).
 
     >>> [count_needed(SyncParams(), num_due) for num_due in (2, 3, 10)]
     [2, 2, 7]
@@ -223,12 +225,15 @@ def count_needed(params: SyncParams, num_due: int) -> int:
 
 
 def count_needed_in_round(params: SyncParams, view: RoundView) -> int:
-    """Return of how many of its due trainers this round needs an update (SYNC-30).
+    """Return how many of this round's due trainers must have an update in it (SYNC-30).
 
     If a plug-in waits for only a share of the awaited trainers, this share of the due ones is enough, as under ``bap``.
     """
     num_needed = count_needed(params, len(view.due))
-    target = None if params.scheme in SCHEMES else get_target(params, view)
+    if params.scheme in SCHEMES:  # not a plug-in
+        return num_needed
+
+    target = get_target(params, view)
     if target is None:
         return num_needed
     return min(num_needed, divide_up(len(view.due) * target, len(view.active)))

@@ -76,7 +76,8 @@ def apply_penalties(context: Context) -> dict[bytes, float]:
             # A long update earns no more than a usual one, or attackers that take turns would each return at once.
             trust += min(update.evidence_ppm, PPM)
         else:
-            trust += (INITIAL_TRUST - trust) * RETURN_RATE_PPM // PPM + update.evidence_ppm
+            pull_to_initial = (INITIAL_TRUST - trust) * RETURN_RATE_PPM // PPM
+            trust += pull_to_initial + update.evidence_ppm
         new_trust[trainer] = trust / PPM
     return new_trust
 

@@ -200,14 +200,18 @@ def authenticate(state: ChainState, kind: type[Record], data: bytes) -> None:
 
 
 def _count_masking_bytes(state: ChainState, kind: type[Record]) -> int:
-    """Return what secure aggregation adds to a header at most: a digest for each validator, and the peaks (MASK-7)."""
+    """Return by how many bytes secure aggregation can lengthen a record of this kind (MASK-7)."""
     cohort = state.core.cohort
     if kind is not UpdateHeader or cohort is None:
         return 0
-    return 32 * MAX_MASKING_VALIDATORS + 8 * len(cohort.exponents)
+
+    digests_bytes = 32 * MAX_MASKING_VALIDATORS
+    peaks_bytes = 8 * len(cohort.exponents)
+    return digests_bytes + peaks_bytes
 
 
 def _authenticate_evidence(state: ChainState, data: bytes) -> None:
+    """Check that each of the two records in an Evidence is an authentic update header or seal (CHAIN-12)."""
     for record in split_evidence(data):
         kind = find_kind(record)
         if kind is None or kind not in (UpdateHeader, Seal):
@@ -240,4 +244,6 @@ def use_allowance(state: ChainState, kind: type[Record], sender: bytes) -> Mappi
     if not has_allowance(state, kind, sender):
         expected = f"at most {allowance} records of the kind {kind.__name__} from one sender in a round"
         raise RemoteProtocolError("ROUND-27", expected, actual="one more")
-    return {**state.used_allowances, (kind, sender): state.used_allowances.get((kind, sender), 0) + 1}
+
+    num_used = state.used_allowances.get((kind, sender), 0)
+    return {**state.used_allowances, (kind, sender): num_used + 1}

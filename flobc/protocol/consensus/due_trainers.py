@@ -34,9 +34,10 @@ def _has_begun_and_stays(entry: TrainerEntry) -> bool:
 def select_drawn(
     params: ChainParams, trainers: Mapping[bytes, TrainerEntry], due_trainers: Sequence[bytes], sample: Sequence[bytes]
 ) -> tuple[bytes, ...]:
-    """Return those of the chain's due trainers that are due in a round with this sample (SYNC-31).
+    """Return the trainers that are due in a round with this sample (SYNC-31).
 
-    A sample that has all of them stands for the whole chain. In any other, those are due that have a place in it.
+    If the sample contains all ``due_trainers``, they all stay due. Otherwise only the drawn ones that are present and
+    available are due.
     """
     drawn_trainers = set(sample)
     if drawn_trainers.issuperset(due_trainers):
@@ -45,9 +46,9 @@ def select_drawn(
 
 
 def can_sample(params: ChainParams, trust: TrustState, trainers: Mapping[bytes, TrainerEntry]) -> bool:
-    """Return whether so many due trainers can take a place in a sample that it stands for the chain (SYNC-31).
+    """Return whether enough due trainers are present and available to draw a sample from them (SYNC-31).
 
-    Otherwise the broker could keep honest trainers silent until only its own are left to draw from.
+    Without this rule, the broker could keep honest trainers silent until only its accomplices are left to draw from.
     """
     due_trainers = list_due_trainers(trust, trainers)
     num_candidates = sum(takes_place(params, trainers[key]) for key in due_trainers)

@@ -164,22 +164,23 @@ def update_statuses(state: ChainState, closing: Closing, decisions: Sequence[Dec
 def _count_attendance(
     state: ChainState, closing: Closing, trainers: Mapping[bytes, TrainerEntry]
 ) -> dict[bytes, TrainerEntry]:
-    """Return the entries of the trainers that attended the open round or were absent from it, with that counted.
+    """Count the open round as attended or absent for each drawn trainer, and return the entries that change.
 
     No rule reads these numbers. They keep a long absence visible after the trainer has returned (SYNC-32).
     """
-    attending = state.round_view.decided_trainers
-    counted = {
-        key: replace_fields(trainers[key], rounds_attended=trainers[key].rounds_attended + 1) for key in attending
-    }
+    changed_entries = {}
+    for key in state.round_view.decided_trainers:
+        entry = trainers[key]
+        changed_entries[key] = replace_fields(entry, rounds_attended=entry.rounds_attended + 1)
 
-    for key in state.core.samples.get(state.core.height, trainers):
+    drawn_trainers = state.core.samples.get(state.core.height, trainers)  # without a sample, all are drawn
+    for key in drawn_trainers:
         entry = trainers[key]
         # A round that closes with a majority leaves out the slowest trainers on purpose.
         is_only_slower = closing is Closing.MAJORITY and entry.missed < state.params.sync.liveness_rounds
-        if key not in counted and not is_only_slower:
-            counted[key] = replace_fields(entry, rounds_absent=entry.rounds_absent + 1)
-    return counted
+        if key not in changed_entries and not is_only_slower:
+            changed_entries[key] = replace_fields(entry, rounds_absent=entry.rounds_absent + 1)
+    return changed_entries
 
 
 def _list_late_trainers(state: ChainState, closing: Closing) -> list[bytes]:

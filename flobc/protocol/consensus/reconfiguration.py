@@ -167,13 +167,17 @@ def apply_approve(state: ChainState, approve: Approve) -> ChainState:
 
 
 def _validate_approved_plan(state: ChainState, plan: Plan) -> None:
-    """Check that a plan applies to the chain now, and if a quorum approves it, that it is valid (CHAIN-14).
+    """Check that a plan applies to the chain now. Once a quorum approves the plan, validate all of it (CHAIN-14).
 
-    Each key of a plan costs as much to check as a signature. So one validator alone must not cause the whole check.
+    Checking one key of a plan costs as much as checking a signature, so a single validator must not be able to cause
+    the whole validation.
     """
-    validate = validate_plan if count_approvals(state, plan) >= state.quorum else _validate_applies
+    has_quorum = count_approvals(state, plan) >= state.quorum
     try:
-        validate(state, plan)
+        if has_quorum:
+            validate_plan(state, plan)
+        else:
+            _validate_applies(state, plan)
     except UsageError as error:
         raise RemoteProtocolError("CHAIN-13", expected="a plan that can be carried out", actual=str(error)) from error
 

@@ -40,20 +40,28 @@ def combine_reports(state: ChainState) -> CombinedReport:
 
 
 def awaits_reports(state: ChainState) -> bool:
-    """Return whether the open round stays open, because a voter has kept its report back (ROUND-30).
+    """Return whether the open round must wait for more reports, because a voter has withheld its own (ROUND-30).
 
-    An honest validator evaluates the round's model before it votes on an update from it, and sends both together.
+    An honest validator evaluates the newest model before it votes on an update from that model, and sends report and
+    vote together. So once such an update is decided, a quorum should have reported.
     """
     core = state.core
-    if core.step > 0 or not 0 < len(core.reports) < state.quorum:
+    is_past_deadline = core.step > 0
+    has_too_few_reports = 0 < len(core.reports) < state.quorum
+    if is_past_deadline or not has_too_few_reports:
         return False
-    return any(item.header.base_height == core.height and is_decided(state, item) for item in core.pending.values())
+
+    return any(
+        update.header.base_height == core.height and is_decided(state, update) for update in core.pending.values()
+    )
 
 
 def _compute_median(values: Iterable[int]) -> int:
     """Return the middle value, or the mean of the two middle values, rounded down.
 
-    The lower of the two would pair one validator's good loss with the other's poor accuracy.
+    The lower median would pair one validator's good loss with another validator's poor accuracy.
     """
     ordered = sorted(values)
-    return (ordered[(len(ordered) - 1) // 2] + ordered[len(ordered) // 2]) // 2
+    lower_median = ordered[(len(ordered) - 1) // 2]
+    upper_median = ordered[len(ordered) // 2]
+    return (lower_median + upper_median) // 2

@@ -165,7 +165,9 @@ def _validate_measurement(measurement: Measurement, num_scored: int, max_score: 
         raise RemoteProtocolError(
             "JOINT-4", expected=f"{num_scored} scores, and as many novelties or none", actual=str(counts)
         )
-    if max(map(abs, measurement.scores + measurement.novelties), default=0) > max_score:
+
+    largest_magnitude = max(map(abs, measurement.scores + measurement.novelties), default=0)
+    if largest_magnitude > max_score:
         raise RemoteProtocolError(
             "JOINT-4", expected=f"scores and novelties within +-{max_score}", actual="a larger one"
         )
@@ -173,9 +175,9 @@ def _validate_measurement(measurement: Measurement, num_scored: int, max_score: 
     if len(measurement.filled_losses) not in (0, 2):
         actual = str(len(measurement.filled_losses))
         raise RemoteProtocolError("JOINT-4", expected="two losses with common examples, or none", actual=actual)
-    if not all(
-        map(is_finite, (measurement.parent, measurement.model, measurement.constant, *measurement.filled_losses))
-    ):
+
+    losses = (measurement.parent, measurement.model, measurement.constant, *measurement.filled_losses)
+    if not all(map(is_finite, losses)):
         raise RemoteProtocolError("JOINT-4", expected="finite losses", actual="one that is not finite")
 
 
@@ -286,7 +288,7 @@ def _start_next_pass(state: ChainState, scoring: ScoringRound, passes: tuple[Sco
 def _weigh_again(state: ChainState, updates: Body, evidence: Mapping[int, int]) -> Body | None:
     """Return the updates with the weights that the first pass's evidence leaves them (JOINT-2).
 
-    Return None if no weight falls below its half, because such a change is not worth another pass.
+    Return None unless some weight falls by more than half, because a smaller change is not worth another pass.
     """
     if not get_policy(state.params.trust).limits_weight:
         return None
@@ -300,14 +302,17 @@ def _weigh_again(state: ChainState, updates: Body, evidence: Mapping[int, int]) 
 
     lowered_core = replace(state.core, trust=replace(trust, entries=entries))
     reweighed_updates = _weigh_trusted(replace(state, core=lowered_core), updates)
+
     pairs = zip(updates.decisions, reweighed_updates.decisions, strict=True)
-    return reweighed_updates if any(2 * new.weight < old.weight for old, new in pairs) else None
+    is_any_halved = any(2 * new.weight < old.weight for old, new in pairs)
+    return reweighed_updates if is_any_halved else None
 
 
 def _prefer_filled_losses(finished_pass: ScoringPass) -> ScoringPass:
-    """Return the pass with the losses by which the backstop judges it (JOINT-8).
+    """Return the pass in which each validator's filled losses, if it has any, replace its plain losses (JOINT-8).
 
-    A validator with few classes welcomes a step that sacrifices all others, and a liar would be its second vote.
+    Filled losses are measured with the common examples, on all classes. By its own data alone, a validator with few
+    classes would approve a step that harms all other classes, and one liar could supply the second approval.
     """
     measurements = dict(finished_pass.measurements)
     for validator, measurement in finished_pass.measurements.items():

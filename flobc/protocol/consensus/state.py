@@ -607,6 +607,7 @@ def build_round_view(state: ChainState, decided_headers: Sequence[UpdateHeader])
 
 
 def _list_due_in_round(params: ChainParams, core: CoreState) -> tuple[bytes, ...]:
+    """Return the trainers that are due in the open round. Convicted trainers are not (SYNC-29, SYNC-31)."""
     due_trainers = list_due_trainers(core.trust, core.trainers)
     if core.convicted:  # their updates are void, and their probation begins only when the round closes
         due_trainers = tuple(key for key in due_trainers if key not in core.convicted)

@@ -49,11 +49,11 @@ def takes_place(params: ChainParams, entry: TrainerEntry) -> bool:
 
 
 def compute_seed(base: int) -> bytes:
-    """Return the seed of the sample for a base (SYNC-17).
+    """Return the seed from which the trainers for the base height ``base`` are drawn (SYNC-17).
 
-    It has nothing from the log. The broker orders the log, so it could try seeds until its own trainers are drawn.
-    It also omits the chain id, which covers all params. So two chains with the same trainers draw the same samples,
-    and can be compared.
+    The seed does not depend on the log, because the broker could reorder the log until its accomplices are drawn. Nor
+    does it depend on the chain id, so that chains with the same trainers but other params draw the same samples, and
+    can be compared.
     """
     return hashlib.sha256(tagged("SampleSeed", base.to_bytes(8, "big"))).digest()
 

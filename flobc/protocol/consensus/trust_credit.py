@@ -31,7 +31,9 @@ from flobc.protocol.trust_policies import credit
 
 
 def judge_updates(state: ChainState, updates: Body, first_pass: ScoringPass) -> tuple[ChainState, dict[int, int]]:
-    """Judge a round's updates by its first pass, which alone has tried all that began the round with a weight.
+    """Turn the scores of a round's first pass into evidence about its updates.
+
+    Only the first pass counts, because only its model is sure to contain every update that began with a weight.
 
     Returns:
         The state with the noise level that this round leaves (JOINT-6), and the evidence in 1e-6 by the index of each
@@ -48,6 +50,7 @@ def judge_updates(state: ChainState, updates: Body, first_pass: ScoringPass) -> 
         compute_effects(_discount_scores(updates, measurement.scores), lengths, is_established, num_active)
         for measurement in measurements
     ]
+
     progress = compute_lower_median([compute_progress(measurement) for measurement in measurements])
     state = _raise_noise_level(state, effects, progress)
 
@@ -70,10 +73,10 @@ def _discount_scores(updates: Body, scores: Sequence[int]) -> list[int]:
 
 def _raise_noise_level(state: ChainState, effects: Sequence[Effects], progress: int) -> ChainState:
     """Return the state with the noise level of these effects, if that is the highest so far (JOINT-6)."""
-    # Under ``ssp`` and ``bap``, a round may have only attackers' updates. They must not make all later harm noise, so
-    # their effect counts at most like the highest score with the longest usual norm so far.
-    usual_norm = state.core.noise_norm * PPM // NOISE_SHARE_PPM
-    usual_effect = min(compute_usual_effect(effects), usual_norm * SCORE_ONE)
+    # Under ``ssp`` and ``bap``, a round may have only attackers' updates. These must not raise the level so far that
+    # all later harm counts as noise. So the effect is capped at the highest score times the largest usual norm so far.
+    largest_usual_norm = state.core.noise_norm * PPM // NOISE_SHARE_PPM
+    usual_effect = min(compute_usual_effect(effects), largest_usual_norm * SCORE_ONE)
 
     noise_level = compute_noise_level(usual_effect, progress)
     return replace(state, core=replace(state.core, noise_level=max(state.core.noise_level, noise_level)))

@@ -76,9 +76,9 @@ def _compute_median_norm(state: ChainState, norms: Mapping[bytes, int]) -> int:
 
 
 def raise_noise_norm(state: ChainState, body: Body) -> ChainState:
-    """Return the state whose noise norm is a share of the largest median norm of any round up to this one (AGG-W10)."""
-    # This value lasts, so neither the first trainers to arrive nor one round's sample may choose it. All trainers count
-    # that have ever sent an update, and with 0 those that are still expected to.
+    """Return the state with the noise norm raised to a share of this round's median norm, if higher (AGG-W10)."""
+    # The noise norm never falls, so neither the first trainers to arrive nor one round's sample may decide it. The
+    # median therefore covers every trainer that has a norm. An available trainer without one counts with the norm 0.
     entries = state.core.trainers.items()
     trainers = [key for key, entry in entries if entry.last_norm is not None or is_available(state.params, entry)]
     norms = {key: norm or 0 for key, norm in _list_norms(state, body, trainers).items()}

@@ -53,7 +53,7 @@ class Reading:
 def advance_reading(reading: Reading, offset: int, record: bytes) -> Reading:
     """Return the reading after the record at this offset.
 
-    The digest leaves out garbage, because a reader merges it differently each time. It has no effect in any state.
+    The digest leaves out garbage records. They never change a state, and a reader merges them differently each time.
     """
     if is_garbage(record):
         return Reading(offset + 1, reading.digest)
@@ -115,15 +115,17 @@ def note_rejected(dissent: Dissent, step: Step) -> Dissent:
 
 
 def _contradicts(state: ChainState, statement: _Statement, *, is_seal: bool) -> bool:
-    """Return whether a rejected ready or seal is neither late nor a copy."""
+    """Return whether a rejected ready or seal contradicts the state, instead of being merely late or repeated."""
     closed = state.closed
     if statement.height <= state.height:
         return False
-    if closed is None or statement.height > closed.height:
+    if closed is None or statement.height > closed.height:  # this node has not closed the signed round
         return True
 
     if closed.locked is not None:
         return statement.header != compute_header_digest(closed.locked.header)
+
+    # A seal presupposes a locked header, which this node lacks. A ready is a repetition if its validator has one.
     return is_seal or statement.validator not in closed.readys
 
 
@@ -160,14 +162,19 @@ def judge_seals(
         seals: The digest of the header that each validator has sealed, for those that have.
         locked: The digest of the header that the log has locked, if it is known.
     """
+    quorum = configuration.quorum
     counts = Counter(seals.values())
-    most = max(counts.values(), default=0)
-    needed = configuration.quorum - (len(configuration.validators) - len(seals))  # of those that have sealed
+    highest_count = max(counts.values(), default=0)
+    num_unsealed = len(configuration.validators) - len(seals)
 
-    is_blocked = locked is not None and counts[locked] < needed and most < configuration.quorum
-    if most >= needed and not is_blocked:
+    # A header can still reach a quorum only with the validators that have not sealed yet.
+    is_final = highest_count + num_unsealed < quorum
+    is_locked_header_lost = locked is not None and counts[locked] + num_unsealed < quorum
+    is_log_blocked = is_locked_header_lost and highest_count < quorum
+    if not is_final and not is_log_blocked:
         return None
-    return SplitSeals(height, tuple(sorted(counts.values(), reverse=True)), configuration.quorum, most < needed)
+
+    return SplitSeals(height, tuple(sorted(counts.values(), reverse=True)), quorum, is_final)
 
 
 def find_split_seals(state: ChainState, dissent: Dissent) -> SplitSeals | None:

@@ -54,10 +54,10 @@ def get_duty_inputs(role: TrainerRole, state: ChainState) -> tuple[object, ...]:
 
 
 def is_of_use(role: TrainerRole, state: ChainState, duty: Train) -> bool:
-    """Return whether a running training continues (ROUND-31).
+    """Return whether a running training should continue (ROUND-31).
 
-    The first training from a base continues while its update could still be decided. A further one only fills the time
-    until the next block.
+    The first training from a base (k = 0) continues while its update could still be decided. A further training from
+    the same base only fills the time until the next block.
     """
     if duty.k > 0 and duty.base_height < state.height:
         return False

@@ -539,14 +539,16 @@ def _get_assessing_duties(role: ValidatorRole, state: ChainState, scoring: Scori
 
 
 def _get_dissenting_duties(role: ValidatorRole, closed_round: ClosedRound) -> list[Duty]:
-    """Return the duty to show the log once that this validator has sealed another header at its height (CHAIN-56).
+    """Return the duty to publish this validator's seal once, if the log has locked a different header (CHAIN-56).
 
     The chain rejects this seal, but all nodes then know why the validator does not seal the locked header.
     """
     seal = role.seal
     if seal is None or seal.height != closed_round.height or closed_round.locked is None:
         return []
-    if _has_sealed(role, closed_round.locked.header) or role.stray_seals.get(role.key) == seal:
+
+    is_published = role.stray_seals.get(role.key) == seal
+    if _has_sealed(role, closed_round.locked.header) or is_published:
         return []
     return [Publish(seal)]
 
