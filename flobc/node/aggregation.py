@@ -191,16 +191,21 @@ class UpdateEngine:
         block_size = max(1, _CACHED_NUMBERS // min(self.layout.size, self.genesis.model.chunk_size))
 
         def multiply_chunk(index: int) -> Float64s:
+            """Return the products within one chunk, of shape (updates, vectors)."""
             start, stop = source.parts[index]
-            parts = reference.read(start, stop)
-            entries = source.read_entries(index, positions)
-            if entries is not None:  # a sparse chunk
-                return np.column_stack([entries.multiply(part, start) for part in parts])
+            vectors = reference.read(start, stop)
+
+            sparse_entries = source.read_entries(index, positions)
+            if sparse_entries is not None:
+                return np.column_stack([sparse_entries.multiply(vector, start) for vector in vectors])
 
             # A dense chunk is decoded for a few updates at a time, so that they stay in the processor's cache.
-            blocks = (source.read(index, positions[first : first + block_size]) for first in positions[::block_size])
+            chunk_products = []
             with np.errstate(all="ignore"):
-                return np.array([[row.dot(part) for part in parts] for rows in blocks for row in rows], np.float64)
+                for first in positions[::block_size]:
+                    for update in source.read(index, positions[first : first + block_size]):
+                        chunk_products.append([update.dot(vector) for vector in vectors])
+                return np.array(chunk_products, np.float64)
 
         with _requiring_no_fault():
             products: Float64s = np.sum(for_each(range(len(source.parts)), multiply_chunk), axis=0)

@@ -98,14 +98,18 @@ class References:
     ) -> None:
         self._engine = engine
         self.public = public
-        is_partitioned = has_capability(engine.task, PartitionedTask)  # its examples only name partitions
-        self._common_examples = None if common_examples is None or is_partitioned else common_examples.examples
         self.data = ReferenceData(engine.task, engine.genesis, shard, common_examples)
         self._evaluation_examples = evaluated
+
+        # The examples of a partitioned task only name partitions, so it takes neither common examples nor samples.
+        is_partitioned = has_capability(engine.task, PartitionedTask)
+        self._common_examples = None if common_examples is None or is_partitioned else common_examples.examples
         self._sample_size = None if is_partitioned else get_sample_size(engine.genesis)
 
         self._needs_all_steps = False
-        self._states_filled_losses = self.data.has_common_examples
+        self._measures_filled_losses = self.data.has_common_examples
+
+        # Each cache holds two results: one for the parent, and one for the round's model.
         self._directions: ByteBoundedMemo[Direction] = ByteBoundedMemo(2, lambda _: 1)
         self._sketches: ByteBoundedMemo[Vector] = ByteBoundedMemo(2, lambda _: 1)
         self._common_sketches: ByteBoundedMemo[Vector] = ByteBoundedMemo(2, lambda _: 1)
@@ -130,9 +134,11 @@ class References:
         # network, and training then continues in their direction.
         directions = [self._get_direction(parent), self._get_direction(new_model)]
 
-        # The signs of a large model's gradient can hide harm that is many times the use of an honest update. The
-        # gradient alone shows it, but would take the weight of honest non-IID trainers once the model is good.
-        if any(direction.sign_size for direction in directions) and self._harms_poor_model(parent, new_model, evaluate):
+        # For a large model, a direction is the gradient plus its signs. The signs can hide harm that is many times the
+        # benefit of an honest update. The gradient alone shows this harm, but once the model is good, it would cost
+        # honest non-IID trainers their weight. So the signs are removed only if the round harms a poor model.
+        has_signs = any(direction.sign_size for direction in directions)
+        if has_signs and self._harms_poor_model(parent, new_model, evaluate):
             directions = [direction.remove_signs() for direction in directions]
         return Reference(directions, self.public.sketcher, new_sketch)
 
@@ -140,8 +146,10 @@ class References:
         """Return whether the round's step raises the loss of a parent that is still poor."""
         parent_evaluation, _ = evaluate(parent.digest, parent.model)
         constant_loss = self.get_constant_loss(parent.model, parent_evaluation.loss)
-        evaluation, _ = evaluate(new_model.digest, new_model.model)
-        return _POOR_LOSS * constant_loss < parent_evaluation.loss < evaluation.loss
+        new_evaluation, _ = evaluate(new_model.digest, new_model.model)
+
+        is_poor = parent_evaluation.loss > _POOR_LOSS * constant_loss
+        return is_poor and new_evaluation.loss > parent_evaluation.loss
 
     def _get_direction(self, start: _Start) -> Direction:
         return self._directions.get(start.key, partial(self._train, start))
@@ -163,7 +171,7 @@ class References:
     def _get_common_sketch(self, common: Examples, start: _Start) -> Vector:
         """Return the sketch of how training on the common examples alone moves a model.
 
-        Examples that this validator refuses count too: they are public.
+        The validator needs this sketch even if it refuses the common examples, because any trainer can train on them.
         """
 
         def compute() -> Vector:
@@ -173,11 +181,15 @@ class References:
         return self._common_sketches.get(start.key, compute)
 
     def list_filled_losses(self, models: Sequence[tuple[bytes, Vector]]) -> list[float]:
-        """Return the losses of models, each with its digest, on a fixed sample of the filled shard (JOINT-3).
+        """Return each model's loss on a fixed sample of the shard, filled up with common examples (JOINT-3).
 
-        There are none if the validator does not use common examples, or once the task has failed on this sample.
+        Args:
+            models: Pairs of a digest and a model of shape (D,).
+
+        Returns:
+            The losses. There are none if the validator uses no common examples, or once the task has failed on them.
         """
-        if not self._states_filled_losses:
+        if not self._measures_filled_losses:
             return []
 
         try:
@@ -185,8 +197,8 @@ class References:
         except (TransientError, WorkerDied):
             raise
         except Exception as error:  # a user's task may raise anything; the other losses still count
-            # The backstop averages a validator's recent losses, so their two kinds must not alternate (JOINT-8).
-            self._states_filled_losses = False
+            # The backstop averages a validator's recent losses, so filled and plain ones must not alternate (JOINT-8).
+            self._measures_filled_losses = False
             logger.warning(
                 "A validator cannot measure a loss with the agreed class shares, so until it restarts, it judges steps "
                 "by its own examples alone: %s",
@@ -253,12 +265,17 @@ class References:
         whole_round = self._get_settings(start)
         seed = derive_seed(0, "common", start.height)
 
+        if whole_round.steps:
+            examples_per_round = whole_round.steps * whole_round.batch_size
+        else:
+            examples_per_round = (whole_round.epochs or 1) * len(common)
+
         # A validator trains for one epoch, so the examples are repeated about as often as a trainer would see them.
-        # Each must count equally, because training on the others would pass as new.
-        count = (whole_round.steps or 0) * whole_round.batch_size or (whole_round.epochs or 1) * len(common)
-        repetitions = max(1, min(count, REFERENCE_EXAMPLES) // len(common))
+        # All are repeated equally often. Otherwise an update from the neglected examples would count as new.
+        repetitions = max(1, min(examples_per_round, REFERENCE_EXAMPLES) // len(common))
         rows = np.tile(np.arange(len(common)), repetitions)
-        if whole_round.steps and self._sample_size is None:
+
+        if whole_round.steps and self._sample_size is None:  # divide this epoch among a trainer's steps
             batch_size = math.ceil(min(len(rows), REFERENCE_EXAMPLES) / whole_round.steps)
             whole_round = replace(whole_round, batch_size=batch_size)
 
@@ -274,20 +291,23 @@ class References:
         """Return the settings of a trainer's whole round."""
         # The learning rate of a private chain is meant for clipped gradients, and a validator does not clip.
         is_private = self._engine.genesis.params.privacy.noise
-        whole_round = self._engine.task.default_settings if is_private else decode_train_settings(start.training)
-        return replace(whole_round.at_round(start.height), round=0)  # no task needs to know the round for this
+        settings = self._engine.task.default_settings if is_private else decode_train_settings(start.training)
+
+        # The round's schedule applies, but a task does not need the round's number to train a reference.
+        return replace(settings.at_round(start.height), round=0)
 
     def _train_within_budget(self, model: Vector, shard: Examples, whole_round: TrainSettings, seed: int) -> Direction:
         """Return the direction from a training that is as short as this validator's budget requires."""
+        task = self._engine.task
         settings = whole_round
-        if has_capability(self._engine.task, ProcessTask) and settings.steps:
+        if has_capability(task, ProcessTask) and settings.steps:
             settings = replace(settings, steps=count_reference_steps(settings.steps, settings.validation_examples))
 
-        task = self._engine.task
-        is_own_pass = _has_own_loop(task) and not has_capability(task, PartitionedTask)
-        if self._sample_size is None and not is_own_pass:
-            return self._train_on_shard(model, shard, settings, whole_round, seed)
-        return self._train_once(model, sample_evenly(shard, self._count_reference_examples(), seed), settings, seed)
+        loops_over_examples = _has_own_loop(task) and not has_capability(task, PartitionedTask)
+        if self._sample_size is not None or loops_over_examples:
+            sample = sample_evenly(shard, self._count_reference_examples(), seed)
+            return self._train_once(model, sample, settings, seed)
+        return self._train_on_shard(model, shard, settings, whole_round, seed)
 
     def _train_on_shard(
         self, model: Vector, shard: Examples, settings: TrainSettings, whole_round: TrainSettings, seed: int
@@ -340,10 +360,11 @@ class References:
     def _compute_direction(
         self, model: Vector, examples: Examples, settings: TrainSettings, seed: int, *, adds_signs: bool = False
     ) -> Direction:
-        size = self._engine.coding.layout.trained
-        trained = train_briefly(self._engine.task, model, examples, settings, seed)
+        """Train a model briefly, and return the direction in which its parameters move, without running statistics."""
+        num_parameters = self._engine.coding.layout.trained
+        trained_model = train_briefly(self._engine.task, model, examples, settings, seed)
         with spread():
-            return find_direction(model[:size], trained[:size], adds_signs=adds_signs)
+            return find_direction(model[:num_parameters], trained_model[:num_parameters], adds_signs=adds_signs)
 
 
 def _to_plain_sgd(settings: TrainSettings) -> TrainSettings:

@@ -343,10 +343,10 @@ class LearningEngine:
             NotFoundError: If a payload is not stored.
             LocalProtocolError: If a payload is faulty.
         """
-        key = hashlib.sha256(b"".join(header.update_id for header in headers)).digest()
+        cache_key = hashlib.sha256(b"".join(header.update_id for header in headers)).digest()
         open_updates = partial(self._updates.open_updates, headers, self._read_update, self._decoded_bytes)
         with spread():
-            products = self._updates.multiply(self._scored.get(key, open_updates), reference)
+            products = self._updates.multiply(self._scored.get(cache_key, open_updates), reference)
         for direction in reference.directions:
             release(direction.mantissas)
 
@@ -428,9 +428,14 @@ class LearningEngine:
         return aggregated.result
 
     def advance(self, closed: ClosedRound, parent: Header) -> RoundResult:
-        """Store all vectors of a certified round, and return its result. The parent's vectors may be lost afterwards.
+        """Store all vectors of a certified round, and return its result. The parent's vectors may be overwritten.
 
-        It raises like ``aggregate``.
+        With ``overwrites_state``, ``aggregate`` computes only the digests of the new moments and the new residual. The
+        round is then aggregated a second time, which writes these vectors over the parent's.
+
+        Raises:
+            NotFoundError: If a payload, the parent model or a moment is not stored.
+            LocalProtocolError: If a payload is faulty.
         """
         result = self.aggregate(closed, parent)
         inputs = get_inputs(closed.body)
@@ -438,13 +443,13 @@ class LearningEngine:
         if self._state_memory is not StateMemory.NONE or not inputs or state is None:
             return result
 
-        # The vectors leave the store before they change. The new model leaves too, so that its memory is used again.
+        # Remove the parent's vectors from the store before they change. Remove the new model too, to reuse its memory.
         vectors = {digest: self.load_model(digest) for digest in parent.vectors}
         self.release_vectors(frozenset())
 
         load = partial(_load_unshared, vectors.__getitem__, parent)
         sources = Sources(self._read_update, load, closed.body.unmasking, round=(closed.body, parent))
-        with inline():  # no node waits for this, so the other cores stay free for those that fetch the step
+        with inline():  # no node waits for this, so the other cores stay free for the nodes that fetch the step
             aggregated = self._updates.aggregate(
                 closed.params, inputs, vectors[parent.model], state, sources, state_memory=StateMemory.OLD
             )

@@ -6,6 +6,7 @@ import logging
 import threading
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from typing import NamedTuple
 
 from flobc.errors import FlobcError, TransientError
 from flobc.node.chain_followers import Follower
@@ -21,6 +22,13 @@ RETRY_S = 1.0
 STATE_ATTEMPTS = 10
 """A state is requested this often within ``RETRY_S``. One ledger can send a block just before the others store it."""
 logger = logging.getLogger(__name__)
+
+
+class _FetchedState(NamedTuple):
+    """A core state or a part of it, and the number of trainers that this part leaves out."""
+
+    core: CoreState
+    num_unseen_trainers: int
 
 
 class LightFollower(Follower):
@@ -126,7 +134,11 @@ class LightFollower(Follower):
             self._on_next_step(head, step)
 
     def _take(self, block: Block, attached: bytes = b"") -> None:
-        """Pass the state of a block whose certificate is checked to the loop. It is fetched unless it is ``attached``.
+        """Get the state of a block, and pass it to the loop.
+
+        Args:
+            block: A block whose certificate is already checked.
+            attached: The encoded state or state proof that came with the block. If it is empty, the state is fetched.
 
         Raises:
             TransientError: If no ledger has this state.
@@ -138,25 +150,26 @@ class LightFollower(Follower):
         if fetched is None:
             raise TransientError(f"no ledger has the state of block {block.height} yet", RETRY_S)
 
-        core, num_unseen_trainers = fetched
         self._client.follow(block.header, block.certificate)
-        state = replace(self._client.build_state(block, core), unseen_trainers=num_unseen_trainers)
+        state = replace(self._client.build_state(block, fetched.core), unseen_trainers=fetched.num_unseen_trainers)
         self._scheduler.post(lambda: self._set_state(state))
 
-    def _fetch_state(self, header: Header, attached: bytes) -> tuple[CoreState, int] | None:
-        """Return the state to which a header commits with the number of trainers that it leaves out, or None.
+    def _fetch_state(self, header: Header, attached: bytes) -> _FetchedState | None:
+        """Return the state to which a header commits, or None if no ledger has it.
 
-        With keys to follow, only their part of the state is read, with a proof. The whole state leaves out no trainer.
+        If the follower has keys, only their part of the state is read, with a proof.
         """
         if not self._keys:
             data = attached or self._ledger.get_state(header.state)
-            return None if data is None else (decode_state(data, header.state), 0)
+            if data is None:
+                return None
+            return _FetchedState(decode_state(data, header.state), num_unseen_trainers=0)
 
         proof = decode(StateProof, attached) if attached else self._ledger.get_state_proof(header, self._keys)
         if proof is None:
             return None
         core = read_state_proof(proof, header, self._keys)
-        return core, proof.summary.num_trainers - len(core.trainers)
+        return _FetchedState(core, num_unseen_trainers=proof.summary.num_trainers - len(core.trainers))
 
     def _set_state(self, state: ChainState) -> None:
         self.state = state

@@ -81,9 +81,9 @@ class LogMonitor:
         self._on_timer()
 
     def start_again(self) -> None:
-        """Begin at the follower's offset. Call this after the follower has started again."""
+        """Reset the monitor to the follower's offset. Call this after the follower has started again."""
         self._reading = Reading(self._follower.offset)
-        self._closed = self._reading
+        self._closed = self._reading  # the reading at which the last round closed
         # The readings at which the rounds of the newest blocks closed. A check begins at the oldest one.
         self._closings = deque([self._reading], maxlen=CHECKED_BLOCKS)
         self._begin_height()
@@ -99,12 +99,12 @@ class LogMonitor:
             self._reading = advance_reading(self._reading, entry.offset, entry.value)
             self._follower.take([entry])
 
-        # Dissent hastens only one check for each block, so that repeating it gains nothing.
+        # Dissent triggers at most one early check for each block, so that replayed records cannot cause more.
         if not self._has_checked_dissent and is_contradicted(self._follower.state, self._dissent):
             self._has_checked_dissent = self._check()
 
     def _begin_height(self) -> None:
-        """Forget what concerned the last height, and wait for the next block."""
+        """Reset the dissent and the checks, and set the time by which the next block is expected."""
         self._dissent = Dissent()
         self._has_checked_dissent = False
         self._is_confirmed = False
@@ -126,14 +126,19 @@ class LogMonitor:
             self._report()
 
     def _on_timer(self) -> None:
-        """Check the log if that is due. One timer serves all heights, so that a fast chain does not pile them up."""
+        """Check the log if that is due, and set the timer again.
+
+        One timer serves all heights, so that timers do not pile up on a fast chain.
+        """
         now_ms = self._scheduler.now_ms
         state = self._follower.state
-        first_delay_ms = get_check_delay_ms(state, num_checks=0)
         if now_ms >= self._check_at_ms:
-            self._num_checks += self._check()
+            if self._check():
+                self._num_checks += 1
             self._check_at_ms = now_ms + get_check_delay_ms(state, self._num_checks)
 
+        # A new block resets the delay, so the timer never waits longer than the first delay.
+        first_delay_ms = get_check_delay_ms(state, num_checks=0)
         self._scheduler.call_later(min(self._check_at_ms - now_ms, first_delay_ms), self._on_timer)
 
     def _check(self) -> bool:
@@ -147,14 +152,22 @@ class LogMonitor:
         return True
 
     def _compare(self, last_closing: Reading, first: Reading, second: Reading | None) -> None:
-        """Compare the first and the second reading. ``last_closing`` was the newest one when the check began."""
+        """Finish a check: confirm the first reading, or report that the second reading differs from it.
+
+        Args:
+            last_closing: The newest entry of ``_closings`` when the check began.
+            first: The node's reading when the check began.
+            second: The reading of the same records now, or None if the oldest of them were deleted.
+        """
         self._is_reading_again = False
         if last_closing is not self._closings[-1]:  # a block has come meanwhile
             return
-        if second is None and len(self._closings) > 1:  # ledgers have deleted the oldest of these rounds
+
+        if second is None and len(self._closings) > 1:  # ledgers have deleted the oldest round, so begin at the next
             self._closings.popleft()
             self._check()
             return
+
         if second == first:
             self._is_confirmed = True
             self._report()
@@ -178,7 +191,10 @@ class LogMonitor:
 
 
 def describe_dissent(state: ChainState, dissent: Dissent) -> str | None:
-    """Return why a node whose reading is confirmed gets no next block, or None if the dissent does not explain it."""
+    """Return why a node gets no next block, or None if the dissent does not explain it.
+
+    Call this only after a second reading has confirmed the node's reading of the log.
+    """
     split = find_split_seals(state, dissent)
     if split is not None:
         return describe_split_seals(split)

@@ -119,9 +119,12 @@ class ModelUpdater:
         A process that lacks the parent's model does not train in every round, so it fetches steps only on demand.
         """
         newest = self._newest
+        has_parent_model = newest is not None and newest.header.model == parent.model
+
         prefetch = self._prefetch
-        is_begun = prefetch is not None and prefetch.height > parent.height
-        if newest is not None and newest.header.model == parent.model and not is_begun:
+        has_started = prefetch is not None and prefetch.height > parent.height
+
+        if has_parent_model and not has_started:
             self._prefetch = StepPrefetch(self._ledger, parent.height + 1, digest, self._coding.size_bytes)
 
     def save(self) -> None:

@@ -59,10 +59,10 @@ class PublicDirections:
         self.sketcher = Sketcher(sizes, int.from_bytes(self._secret))
 
     def list_known(self, duty: Assess, parent_direction: Vector) -> list[Vector] | None:
-        """Return the sketches of what is not new in a round, or None if that of a model is missing.
+        """Return the sketches of the directions that are not new in a round, or None if a model's sketch is missing.
 
-        They are the parent, the chain's last steps, the sum of all earlier steps, and the validator's directions at
-        the models before the parent. It has no direction from a round that it missed. Older sketches are deleted.
+        These directions are the parent, the chain's last steps, the sum of all earlier steps, and the validator's own
+        directions at the models before the parent, except for rounds that it missed. Older sketches are deleted.
 
         Args:
             duty: A pass of the round.
@@ -70,36 +70,50 @@ class PublicDirections:
         """
         recent_heights = range(max(duty.parent.height - PUBLIC_STEPS, 0), duty.parent.height + 1)
         model_heights = sorted({0, *recent_heights})
-        direction_keys = [self._compute_key(b"direction", height) for height in recent_heights]
-
-        self._find_sketch(direction_keys[-1], lambda: parent_direction)
-        steps = self._list_steps(duty, model_heights)
         model_keys = [self._compute_key(b"model", height) for height in model_heights]
+        direction_keys = [self._compute_key(b"direction", height) for height in recent_heights]
+        *earlier_direction_keys, parent_direction_key = direction_keys
+
+        # Both calls store the sketches that this round adds.
+        self._find_sketch(parent_direction_key, lambda: parent_direction)
+        steps = self._list_steps(duty, model_heights)
         self._store.keep_only(frozenset(model_keys + direction_keys))
         if steps is None:
             return None
 
-        directions = map(self._find_sketch, direction_keys[:-1])
-        return steps + [sketch for sketch in directions if sketch is not None]
+        earlier_directions = map(self._find_sketch, earlier_direction_keys)
+        return steps + [sketch for sketch in earlier_directions if sketch is not None]
 
     def _list_steps(self, duty: Assess, heights: list[int]) -> list[Vector] | None:
-        """Return the sketches of the parent and of the steps between the models at ``heights``, or None."""
-        newest = duty.parent.height
-        digests = {newest - 1: duty.previous_model, newest: duty.parent.model, 0: self._engine.genesis.initial_model}
+        """Return the sketches of the parent and of the steps between the models at ``heights``.
 
-        found = [self._find_model_sketch(height, digests.get(height)) for height in heights]
-        models = [sketch for sketch in found if sketch is not None]
-        is_complete = len(models) == len(heights)
-        if not is_complete and not self._has_warned:
+        Return None if the sketch of one of these models is missing. The first of such rounds in a row logs a warning.
+        """
+        # Only these models can still be loaded. The sketches of all others must be in the store.
+        digests = {
+            duty.parent.height - 1: duty.previous_model,
+            duty.parent.height: duty.parent.model,
+            0: self._engine.genesis.initial_model,
+        }
+        sketches = [self._find_model_sketch(height, digests.get(height)) for height in heights]
+        models = [sketch for sketch in sketches if sketch is not None]
+
+        if len(models) < len(heights):
+            self._warn_of_missed_steps()
+            return None
+
+        self._has_warned = False
+        steps = [newer - older for older, newer in itertools.pairwise(models)]
+        return [models[-1], *steps]
+
+    def _warn_of_missed_steps(self) -> None:
+        if not self._has_warned:
             logger.warning(
                 "A validator has missed some of the chain's last %d steps, so the contribution statement does without "
                 "it for the next few blocks. Its scores still count.",
                 PUBLIC_STEPS,
             )
-        self._has_warned = not is_complete
-        if not is_complete:
-            return None
-        return [models[-1], *(newer - older for older, newer in itertools.pairwise(models))]
+        self._has_warned = True
 
     def _find_model_sketch(self, height: int, digest: bytes | None) -> Vector | None:
         """Return the sketch of a block's model: the stored one, or a new one of the model ``digest``, or None."""

@@ -257,7 +257,10 @@ class Receiver:
         return decode_record(data)
 
     def _take_request(self, request: Request) -> None:
-        """Relay a request. A trainer's newest Presence waits while its update is stored, so as not to overtake it."""
+        """Relay a request, or hold it back if it is a Presence of a trainer whose update is being stored.
+
+        A Presence must not overtake the update. Only the trainer's newest one is kept until the update is stored.
+        """
         if not isinstance(request, Presence) or request.trainer not in self._storing:
             self._relay(request)
             return
@@ -309,7 +312,10 @@ class Receiver:
         return compute_update_id(header) not in variants
 
     def _take_part(self, record: UpdateHeader | UpdateChunk, entry: Entry, complete_payloads: list[Payload]) -> bool:
-        """Add a header or a chunk, and append the payload that it completes. Return whether the record was of use."""
+        """Pass a header or a chunk to the assembler, and return whether the assembler has accepted it.
+
+        If the record completes a payload, the payload is appended to ``complete_payloads``.
+        """
         if isinstance(record, UpdateHeader):
             if self._is_held(record.update_id) or not self._wants(record) or self._is_one_too_many(record):
                 return False
@@ -317,13 +323,13 @@ class Receiver:
                 self._begun[record.update_id] = _Begun(record, entry.partition, entry.offset)
                 self._on_begun(record.update_id, entry)
 
-        num_taken = self._assembler.num_taken
+        num_taken_before = self._assembler.num_taken
         payload = self._assembler.take(record)
         if payload is not None:
             self._stored.add(compute_update_id(payload.header))
             self._storing.setdefault(payload.header.trainer, None)
             complete_payloads.append(payload)
-        return self._assembler.num_taken > num_taken
+        return self._assembler.num_taken > num_taken_before
 
     def _store(self, payloads: list[Payload]) -> None:
         """Store payloads on a worker, and deliver them. If the disk fails, try again while they are wanted."""

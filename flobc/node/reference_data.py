@@ -78,7 +78,10 @@ def _lacks_class(shard: Examples, common: CommonExamples) -> bool:
 
 
 def _fill_classes(shard: Examples, common: CommonExamples) -> list[Indices]:
-    """Return the rows of each class of ``common``. Rows from ``len(shard)`` on are those of the common examples."""
+    """Return the shard's rows for each class of ``common``, with common examples added to the small classes.
+
+    The common examples are numbered after the shard's own, so their rows begin at ``len(shard)``.
+    """
     own_labels = shard.labels.ravel()
     common_labels = common.examples.labels.ravel()
     # A validator that has all classes has not tested the common examples, so it takes none.
@@ -88,7 +91,8 @@ def _fill_classes(shard: Examples, common: CommonExamples) -> list[Indices]:
     for label in common.classes:
         own_rows = np.flatnonzero(own_labels == label)
         common_rows = len(shard) + np.flatnonzero(common_labels == label)
-        rows_by_class.append(np.concatenate([own_rows, common_rows[: max(0, min_per_class - len(own_rows))]]))
+        num_missing = max(0, min_per_class - len(own_rows))
+        rows_by_class.append(np.concatenate([own_rows, common_rows[:num_missing]]))
     return rows_by_class
 
 
@@ -97,26 +101,34 @@ def _draw(shard: Examples, common: CommonExamples, rows_by_class: list[Indices],
     rng = np.random.default_rng(seed)
 
     # The sample comes from a pool, in which each class is repeated or cut until it has its share.
-    size = max(len(shard), len(common.examples))
+    pool_size = max(len(shard), len(common.examples))
     repeated_rows = [
-        np.resize(rng.permutation(class_rows), max(1, round(share * size)))
+        np.resize(rng.permutation(class_rows), max(1, round(share * pool_size)))
         for class_rows, share in zip(rows_by_class, common.shares, strict=True)
     ]
-    # A class that only this validator knows has no agreed share, so it keeps its own.
-    rows = np.concatenate([*repeated_rows, np.flatnonzero(~np.isin(shard.labels.ravel(), common.classes))])
+    # A class that only this validator knows has no agreed share, so it keeps all its rows.
+    uncovered_rows = np.flatnonzero(~np.isin(shard.labels.ravel(), common.classes))
+    pool_rows = np.concatenate([*repeated_rows, uncovered_rows])
 
-    # Only the sampled examples are read, because a shard may be larger than the memory.
+    # Row numbers are sampled in place of features, because a shard may be larger than the memory.
     labels = np.concatenate([shard.labels.ravel(), common.examples.labels.ravel()])
-    rows = np.asarray(sample_evenly(Examples(rows, labels[rows]), count, seed).features)
-    is_own = rows < len(shard)
+    pool = Examples(features=pool_rows, labels=labels[pool_rows])
+    sampled_rows = np.asarray(sample_evenly(pool, count, seed).features)
 
-    if is_own.all():
-        sample = shard[rows]
-    elif is_own.any():
-        sample = concatenate([read_arrays(shard[rows[is_own]]), common.examples[rows[~is_own] - len(shard)]])
-    else:
-        sample = common.examples[rows - len(shard)]
+    sample = _read_rows(shard, common, sampled_rows)
     return sample[rng.permutation(len(sample))]
+
+
+def _read_rows(shard: Examples, common: CommonExamples, rows: Indices) -> Examples:
+    """Return the examples in these rows, the shard's own first. Rows are numbered as in ``_fill_classes``."""
+    is_own = rows < len(shard)
+    if is_own.all():
+        return shard[rows]
+
+    common_part = common.examples[rows[~is_own] - len(shard)]
+    if not is_own.any():
+        return common_part
+    return concatenate([read_arrays(shard[rows[is_own]]), common_part])
 
 
 def _find_refusal(task: Task, genesis: Genesis, shard: Examples, common: CommonExamples) -> str | None:
@@ -138,7 +150,7 @@ def _find_refusal(task: Task, genesis: Genesis, shard: Examples, common: CommonE
         if refusal := _find_share_refusal(shard, common):
             return refusal
         if not _lacks_class(shard, common):
-            return None  # it takes only the shares
+            return None  # the validator uses only the class shares, so the examples need no test
         deviations = _compare_classes(task, settings, shard, common)
     except (TransientError, WorkerDied):
         raise
@@ -150,7 +162,8 @@ def _find_refusal(task: Task, genesis: Genesis, shard: Examples, common: CommonE
 
     # One wrong class shows in its own deviation. A smaller fault of all classes shows in their sum.
     worst_label = max(deviations, key=deviations.__getitem__)
-    if max(deviations[worst_label], sum(deviations.values()) / math.sqrt(len(deviations))) > _DEVIATIONS:
+    combined_deviation = sum(deviations.values()) / math.sqrt(len(deviations))
+    if max(deviations[worst_label], combined_deviation) > _DEVIATIONS:
         return f"they do not resemble its own examples, least of all those of class {worst_label}"
     return None
 
@@ -164,16 +177,19 @@ def _find_share_refusal(shard: Examples, common: CommonExamples) -> str | None:
     if uncovered_part > _MAX_UNCOVERED_PART:
         return "they lack the classes of more than a quarter of its own examples"
 
-    is_negligible = common.shares < _NEGLIGIBLE_SHARE * min(1, 10 / len(common.classes))
-    if np.isin(shard.labels, common.classes[is_negligible]).mean() >= 0.5:
+    min_share = _NEGLIGIBLE_SHARE * min(1, 10 / len(common.classes))  # more than ten classes have smaller shares
+    neglected_classes = common.classes[common.shares < min_share]
+    neglected_part = np.isin(shard.labels, neglected_classes).mean()
+    if neglected_part >= 0.5:
         return "they give almost no share to the classes of at least half of its own examples"
     return None
 
 
 def _compare_classes(task: Task, settings: TrainSettings, shard: Examples, common: CommonExamples) -> dict[Any, float]:
-    """Return, for each class that the shard has, how much worse a model fits the common examples than unseen own ones.
+    """Train a test model, and return by label how much worse it fits the common examples than held-out own examples.
 
-    The unit is the standard deviation that true examples would show.
+    The unit is the standard deviation that true common examples would show. Classes of which the shard has fewer than
+    two examples are left out.
 
     Raises:
         ArithmeticError: If the training diverges.
@@ -186,8 +202,10 @@ def _compare_classes(task: Task, settings: TrainSettings, shard: Examples, commo
         num_held_out = min(len(own_rows) // 2, _HELD_OUT_PER_CLASS)
         if num_held_out:
             held_out_rows[label] = own_rows[:num_held_out]
-        # The model also learns the classes that the shard lacks, so that a wrong example has a better class to go to.
-        training_rows.append(own_rows[num_held_out:] if num_held_out else rows)
+            training_rows.append(own_rows[num_held_out:])
+        else:
+            # The model also learns the classes that the shard lacks, so that it can assign a mislabelled example there.
+            training_rows.append(rows)
 
     examples = _draw(shard, common, training_rows, _TEST_EXAMPLES, seed=0)
     model = task.train(task.initial_vector(0), examples, settings, 0).vector
@@ -198,7 +216,8 @@ def _compare_classes(task: Task, settings: TrainSettings, shard: Examples, commo
     for label, rows in held_out_rows.items():
         common_rows = np.flatnonzero(common.examples.labels.ravel() == label)
         common_losses = _measure_losses(task, model, common.examples[common_rows])
-        deviations[label] = _compare_ranks(common_losses, _measure_losses(task, model, shard[rows]))
+        own_losses = _measure_losses(task, model, shard[rows])
+        deviations[label] = _compare_ranks(common_losses, own_losses)
     return deviations
 
 

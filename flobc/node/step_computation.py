@@ -10,6 +10,7 @@ from __future__ import annotations
 import enum
 import io
 from collections.abc import Sequence
+from functools import partial
 from typing import NamedTuple
 
 import numpy as np
@@ -69,30 +70,42 @@ def compute_step(
     size = coding.layout.size
     old_state = _list_state(coding, optimizer)
     new_state = [] if memory is StateMemory.NONE else [_find_memory(vector, size, memory) for vector in old_state]
+    step_buffer = io.BytesIO(bytes(coding.size_bytes))  # unlike a bytearray, it gives bytes without a copy
 
-    def compute_tile(tile: tuple[int, int]) -> list[list[bytes]]:
+    def compute_tile(step_bytes: memoryview, tile: tuple[int, int]) -> list[list[bytes]]:
+        """Write one tile of the step and of all new vectors. Return each vector's Merkle leaves, the model's first."""
         start, stop = tile
         encoded, state_parts = _take_step(coding, parent, plain, optimizer, start, stop)
+
         step_bytes[coding.find_bytes(start, stop)] = encoded
-        for vector, part in zip(new_state, state_parts, strict=False):  # there are no vectors without memory
+        for vector, part in zip(new_state, state_parts, strict=False):  # ``new_state`` is empty with StateMemory.NONE
             vector[start:stop] = part
+
         return [hash_chunks(part, coding.chunk_size) for part in (plain[start:stop], *state_parts)]
 
-    step = io.BytesIO(bytes(coding.size_bytes))  # unlike a bytearray, it gives bytes without a copy
-    with step.getbuffer() as step_bytes:
-        leaves_by_tile = for_each(split_into_tiles(size, coding.chunk_size), compute_tile)
-    model, *digests = map(_compute_root, zip(*leaves_by_tile, strict=True))
+    with step_buffer.getbuffer() as step_bytes:
+        leaves_by_tile = for_each(split_into_tiles(size, coding.chunk_size), partial(compute_tile, step_bytes))
 
-    vectors = dict(zip(digests, new_state, strict=False)) | {model: plain}
-    return Step(step.getvalue(), model, _describe_state(optimizer, digests), vectors)
+    leaves_by_vector = zip(*leaves_by_tile, strict=True)
+    model_digest, *state_digests = map(_compute_root, leaves_by_vector)
+
+    vectors = dict(zip(state_digests, new_state, strict=False))
+    vectors[model_digest] = plain
+    return Step(step_buffer.getvalue(), model_digest, _describe_state(optimizer, state_digests), vectors)
 
 
 def _list_state(coding: StepCoding, optimizer: LoadedOptimizer | None) -> list[Vector | None]:
-    """Return the predecessor of each new moment and of the new residual, or None if it has none."""
+    """Return the old moments, and then the old residual if the codec has one. A vector is None before its first step.
+
+    Raises:
+        LocalProtocolError: If a vector is not float32[D].
+    """
     if optimizer is None:
         return []
 
-    vectors: list[Vector | None] = [*optimizer.moments.vectors] or [None] * MOMENTS[optimizer.spec.name]
+    vectors: list[Vector | None] = list(optimizer.moments.vectors)
+    if not vectors:
+        vectors = [None] * MOMENTS[optimizer.spec.name]
     if coding.codec.error_feedback:
         vectors.append(optimizer.residual)
 
@@ -125,7 +138,11 @@ def _take_step(
     # The next model is the parent plus the encoded step, because that is all that other nodes receive.
     old_residual = None if optimizer.residual is None else optimizer.residual[start:stop]
     encoded, residual = coding.encode(target, parent, old_residual)
-    return encoded, [*moments.vectors] if residual is None else [*moments.vectors, residual]
+
+    state_parts = list(moments.vectors)
+    if residual is not None:
+        state_parts.append(residual)
+    return encoded, state_parts
 
 
 def _compute_root(leaves_by_tile: Sequence[list[bytes]]) -> bytes:

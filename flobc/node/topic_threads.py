@@ -68,10 +68,11 @@ def compute_log_pause_s(state: ChainState, round_trip_s: float) -> float:
 
 
 def merge_garbage(entries: Sequence[Entry]) -> list[Entry]:
-    """Return a batch in which one record stands for all garbage of a partition (WIRE-17).
+    """Return the batch with all garbage records of each partition merged into one record (WIRE-17).
 
     A megabyte holds over 100,000 tiny records, and rejecting each would cost more than any other flood. The merged
-    record takes the place of the last one. It has a zero for each byte that they took, so a flood is still noticed.
+    record takes the place of the last garbage record. It consists of zeros and is as large as the records that it
+    replaces, so a flood is still noticed.
     """
     kept_indices = []
     last_indices: dict[int, int] = {}  # of the garbage, by partition
@@ -83,11 +84,13 @@ def merge_garbage(entries: Sequence[Entry]) -> list[Entry]:
         else:
             kept_indices.append(index)
 
-    merged_entries = {
-        index: replace(entries[index], value=bytes(garbage_bytes[partition] - FRAME_BYTES))  # it has one frame itself
-        for partition, index in last_indices.items()
-    }
-    return [merged_entries.get(index, entries[index]) for index in sorted([*kept_indices, *merged_entries])]
+    merged_entries = {}
+    for partition, index in last_indices.items():
+        zeros = bytes(garbage_bytes[partition] - FRAME_BYTES)  # the merged record has one frame itself
+        merged_entries[index] = replace(entries[index], value=zeros)
+
+    indices = sorted([*kept_indices, *merged_entries])
+    return [merged_entries.get(index, entries[index]) for index in indices]
 
 
 class _SecondReading(NamedTuple):
@@ -170,9 +173,13 @@ class TopicReader:
         self._generation += 1
 
     def read_again(self, start: Reading, end: int, done: Callable[[Reading | None], None]) -> None:
-        """Read the log's records from ``start`` to below the offset ``end`` again, without passing them to ``take``.
+        """Have the reading thread read a part of the log again, without passing its records to ``take``.
 
-        ``done`` gets the resulting reading on the loop, or None if the log begins later. Do not call this again before.
+        Args:
+            start: The reading to continue.
+            end: The offset before which to stop.
+            done: Called on the loop with the resulting reading, or with None if the log begins after ``start``. Do not
+                request another reading before that.
         """
         self._second_reading = _SecondReading(start, end, done)
 
@@ -224,7 +231,8 @@ class TopicReader:
         self._positions = dict(positions)
 
     def _read_second_time(self, start: Reading, end: int) -> Reading | None:
-        """Return the result for ``read_again``, and go back to the first reading. The log has only partition 0."""
+        """Continue ``start`` up to the offset ``end``, and then seek back. Return None if the log begins later."""
+        # The log has only partition 0.
         if start.offset < self._topic.starts().get(0, 0):
             return None
 
@@ -232,7 +240,11 @@ class TopicReader:
         self._topic.seek({0: start.offset})
         try:
             # If the log has become shorter than ``end``, the reading ends early, and so differs.
-            while reading.offset < end <= self._topic.ends().get(0, 0) and not self._stopping.is_set():
+            while reading.offset < end:
+                log_end = self._topic.ends().get(0, 0)
+                if log_end < end or self._stopping.is_set():
+                    break
+
                 for entry in self._read():
                     if reading.offset < end:
                         reading = advance_reading(reading, entry.offset, entry.value)
@@ -241,6 +253,7 @@ class TopicReader:
         return reading
 
     def _answer(self, request: _SecondReading) -> None:
+        """Carry out a request of ``read_again``, and post the result to the loop. After an error, the request stays."""
         try:
             reading = self._read_second_time(request.start, request.end)
         except TransientError:
@@ -270,13 +283,14 @@ class TopicReader:
             part_s *= 2
 
     def _time_round_trip(self) -> None:
-        """Time a request after the batches number 1, 2, 4, 8 and so on.
+        """Measure the round trip to the broker after the small batches number 1, 2, 4, 8 and so on.
 
-        After a batch, no read waits at the broker ahead of the request. Each one delays the next read, so they become
-        rare, but some come long after the start, during which the process is busy.
+        Right after a batch, no read is pending at the broker that could delay the measurement. Each measurement delays
+        the next read, so they become rarer. They never stop, because the first ones fall into the busy start-up.
         """
         self._small_batches += 1
-        if self._small_batches.bit_count() == 1:
+        is_power_of_two = self._small_batches.bit_count() == 1
+        if is_power_of_two:
             start_s = time.monotonic()
             with suppress(FlobcError):  # the next read reports it
                 self._topic.ends()

@@ -368,11 +368,12 @@ class TrainerNode:
         duty = self._running_duty
         if duty is None or self._stop.is_set() or rules.is_of_use(self._role, self._state, duty):
             return
-        if duty.k > 0 and self._unreleased:  # an attacker that holds updates back wants as many as it can get
-            return
 
-        if duty.k == 0:  # ``k`` numbers a trainer's updates from one base, so 0 is the first
+        is_first_from_base = duty.k == 0
+        if is_first_from_base:
             self._on_abandoned(duty.base_height)
+        elif self._unreleased:  # an attacker that holds updates back wants as many as it can get
+            return
         self.stop_training()
 
     def announce(self, status: Status) -> None:
@@ -473,8 +474,9 @@ class TrainerNode:
                 self._environment.clock.submit("train", train_alone, duration_ms, publish_on_loop)
 
     def _take_carry(self) -> Vector | None:
-        """Return the progress since the update that the chain has used or may use, and forget the local models.
+        """Return the carry, or None if there is none, and forget the local models (ROUND-31).
 
+        The carry is the newest local model minus the local model of the update that the chain has used or may use.
         Running statistics are left out, because the sum of a variance and a difference could be negative.
         """
         models = self._local_models
@@ -482,13 +484,14 @@ class TrainerNode:
         if models is None:
             return None
 
-        used = rules.choose_residual(self._state, [self._last_headers[k] for k in sorted(self._last_headers)])
-        sent = None if used is None else models.sent.get(used.k)
-        if sent is None or sent is models.newest:
+        headers = [self._last_headers[k] for k in sorted(self._last_headers)]
+        used_header = rules.choose_residual(self._state, headers)
+        used_model = None if used_header is None else models.sent.get(used_header.k)
+        if used_model is None or used_model is models.newest:
             return None
 
-        trained = slice(self._context.engine.coding.layout.trained)
-        carry = models.newest[trained] - sent[trained]
+        num_parameters = self._context.engine.coding.layout.trained
+        carry = models.newest[:num_parameters] - used_model[:num_parameters]
         return self._context.hold(carry) if np.isfinite(carry).all() else None
 
     def _build_training(self, duty: Train, state: ChainState, carry: Vector | None) -> Training:
