@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator, Mapping
 from itertools import pairwise
 
@@ -71,11 +70,16 @@ def _read_headers(reader: ChainReader) -> Iterator[CertifiedHeader]:
 
 
 def list_better_tested(tests: Mapping[int, TestReport], best: BestModel, metric: ChainMetric) -> list[int]:
-    """Return the heights of the models that a run's ``tests`` have found better than the validators' best one."""
+    """Return the heights of the models whose test result is better than that of the validators' best model.
+
+    ``tests`` has a run's test reports by height. If the best model was not tested, no model counts as better.
+    """
+    results = {height: test.values[metric.name] for height, test in tests.items() if metric.name in test.values}
+    if best.height not in results:
+        return []
+
     sign = 1 if metric.higher_is_better else -1
-    merits = {height: sign * test.values[metric.name] for height, test in tests.items() if metric.name in test.values}
-    best_merit = merits.get(best.height, math.inf)  # without a test of the best model, no model counts as better
-    return [height for height, merit in merits.items() if merit > best_merit]
+    return [height for height, result in results.items() if sign * result > sign * results[best.height]]
 
 
 def describe_best(best: BestModel, metric: str, newest: int) -> str:

@@ -49,13 +49,16 @@ class Inventory:
     def foreign(self) -> list[str]:
         """The wholly unchecked files that a reader could take for proven results or models. Pages come first.
 
-        The card of a verified model is not among them, because every such folder has one.
+        The model card (README.md) beside a verified manifest is left out, because every exported model has one.
         """
-        manifests = (name for name, part in self.unchecked.items() if part and name.endswith("flobc.json"))
-        cards = {f"{name.removesuffix('flobc.json')}README.md" for name in manifests}
+        partly_checked = [name for name, unproven_part in self.unchecked.items() if unproven_part]
+        wholly_unchecked = [name for name, unproven_part in self.unchecked.items() if not unproven_part]
 
-        names = (name for name, part in self.unchecked.items() if not part and name not in cards)
-        return sorted((name for name in names if not _BOOKKEEPING.fullmatch(name)), key=lambda name: ".htm" not in name)
+        manifests = [name for name in partly_checked if name.endswith("flobc.json")]
+        model_cards = {f"{manifest.removesuffix('flobc.json')}README.md" for manifest in manifests}
+
+        names = [name for name in wholly_unchecked if name not in model_cards and not _BOOKKEEPING.fullmatch(name)]
+        return sorted(names, key=lambda name: ".htm" not in name)
 
     def join(self, other: Inventory, folder: str = "") -> Inventory:
         """Return these files with the ``other`` ones, whose paths start at ``folder``."""

@@ -34,32 +34,41 @@ def describe_liar_tolerance(
         >>> describe_liar_tolerance(ChainParams(), 3, has_common_examples=True)
         'the model tolerates no lying validator; that needs at least 4 validators'
     """
-    needs = []
-    if not get_fault_tolerance(validators):
-        needs.append("at least 4 validators")
-    if not get_protection(params).validators_read_updates:
-        needs.append("updates that validators can score, so no --secure-aggregation")
-    elif params.scoring.mode != "joint" or params.trust.policy != "penalty":
-        needs.append("--scoring joint and --trust penalty, the only rules for which this was measured")
+    has_alike_data = has_common_examples or is_iid
 
-    is_alike = has_common_examples or is_iid
+    needs = _list_rule_needs(params, validators)
     if unused_by and not is_iid:
         needs.append(f"the use of the common examples by {', '.join(unused_by)} (`flobc doctor` says what prevents it)")
-    elif needs and not is_alike:
+    elif needs and not has_alike_data:
         needs.append("IID validators or --common-examples")
+
     if needs:
         return f"the model tolerates no lying validator; that needs {', and '.join(needs)}"
-    if not is_alike:
+    if not has_alike_data:
         return (
             "the model tolerates no lying validator unless the validators' data is IID; for a task with classes, "
             "--common-examples makes them alike"
         )
 
-    reason = "because the validators' data is IID"
-    if not is_iid:
+    if is_iid:
+        reason = "because the validators' data is IID"
+    else:
         reason = "if all validators accept the common examples, and their data differs only in its class shares"
     exception = "; trainers that are known to differ are not checked" if params.scoring.known_to_differ else ""
     return f"the model tolerates 1 lying validator of {validators}, {reason}{exception}"
+
+
+def _list_rule_needs(params: ChainParams, validators: int) -> list[str]:
+    """Return what must change in the params and the number of validators for the model to tolerate a liar."""
+    needs = []
+    if not get_fault_tolerance(validators):
+        needs.append("at least 4 validators")
+
+    if not get_protection(params).validators_read_updates:
+        needs.append("updates that validators can score, so no --secure-aggregation")
+    elif params.scoring.mode != "joint" or params.trust.policy != "penalty":
+        needs.append("--scoring joint and --trust penalty, the only rules for which this was measured")
+    return needs
 
 
 def describe_unused(cause: str) -> str:

@@ -122,13 +122,15 @@ class ModelHistory:
         return self._ask_validators(digest) if vector is None else vector
 
     def has_first(self) -> bool:
-        """Store the first model and its computed tensors if a validator has them. Return whether they are stored."""
+        """Return whether the first model and its computed tensors are stored. Missing ones are fetched first."""
 
         def is_stored(digest: bytes) -> bool:
-            # Only the first check reads a vector, which finds damage.
-            return self._stores.models.has(digest) if self._checked_first else self._try_compute(digest) is not None
+            if self._checked_first:
+                return self._stores.models.has(digest)
+            return self._try_compute(digest) is not None  # this reads the whole vector, and so finds damage
 
-        self._checked_first = all(is_stored(each) or self._fetch_vector(each) for each in self._genesis.first_vectors)
+        digests = self._genesis.first_vectors
+        self._checked_first = all(is_stored(digest) or self._fetch_vector(digest) for digest in digests)
         return self._checked_first
 
     def prefetch_step(

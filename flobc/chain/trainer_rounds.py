@@ -40,7 +40,9 @@ def list_trainer_rounds(counts: Mapping[bytes, int], get_name: Callable[[bytes],
 
 
 def describe_trainer_rounds(trainers: Sequence[TrainerRounds], num_rounds: int) -> str:
-    """Return the result of ``list_trainer_rounds`` as one line. Of many trainers, it names those with the fewest.
+    """Return one line that says in how many of ``num_rounds`` rounds each trainer took part.
+
+    ``trainers`` must be sorted, the fewest rounds first. Only the first ``MAX_NAMED`` trainers are named.
 
     >>> describe_trainer_rounds([TrainerRounds("", "a", 2), TrainerRounds("", "b", 9), TrainerRounds("", "c", 9)], 9)
     'of 9 rounds, a in 2; b, c in 9'
@@ -50,17 +52,18 @@ def describe_trainer_rounds(trainers: Sequence[TrainerRounds], num_rounds: int) 
     if trainers[0].rounds == trainers[-1].rounds:
         return f"each of {len(trainers)} in {trainers[0].rounds} of {show_count(num_rounds, 'round')}"
 
-    clauses = [
-        f"{', '.join(trainer.name for trainer in group)} in {rounds}"
-        for rounds, group in itertools.groupby(trainers[:MAX_NAMED], key=lambda trainer: trainer.rounds)
-    ]
+    clauses = []
+    for rounds, group in itertools.groupby(trainers[:MAX_NAMED], key=lambda trainer: trainer.rounds):
+        names = ", ".join(trainer.name for trainer in group)
+        clauses.append(f"{names} in {rounds}")
+
     if others := trainers[MAX_NAMED:]:
         clauses.append(describe_others(others))
     return f"of {show_count(num_rounds, 'round')}, {'; '.join(clauses)}"
 
 
 def describe_others(others: Sequence[TrainerRounds]) -> str:
-    """Return in how many rounds the trainers were that a list leaves out. They are sorted, the fewest rounds first."""
+    """Return a summary such as "3 others in 7 to 9" of trainers that are sorted, the fewest rounds first."""
     fewest = others[0].rounds
     most = others[-1].rounds
     span = str(fewest) if fewest == most else f"{fewest} to {most}"

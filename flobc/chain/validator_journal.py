@@ -61,11 +61,15 @@ class Journal:
         self._max_rounds = 2 * CHECKPOINT_ROUNDS if self._has_files else LATE_ROUNDS
         self._lock = threading.Lock()
 
-        stored_rounds = filter(None, map(_read_round, sorted(self._folder.glob("*.round"))))
-        self.rounds = tuple(item for item in stored_rounds if item.parent.chain == get_chain_id(genesis))
+        paths = sorted(self._folder.glob("*.round"))
+        intact_rounds = filter(None, map(_read_round, paths))
+        self.rounds = tuple(certified for certified in intact_rounds if certified.parent.chain == get_chain_id(genesis))
 
     def append(self, certified: CertifiedRound) -> None:
-        """Add a round, unless a validator reads it in the log again after a restart. A failure is only logged."""
+        """Add a round, and drop the oldest rounds if there are too many. A failure to write is only logged.
+
+        A round that is not newer than the last one is ignored, because a restarted validator reads the log again.
+        """
         height = certified.block.height
         with self._lock:
             if self.rounds and height <= self.rounds[-1].block.height:
@@ -73,9 +77,10 @@ class Journal:
             self.rounds = (*self.rounds, certified)
         self.drop_through(height - self._max_rounds)
 
+        if not self._has_files:
+            return
         try:
-            if self._has_files:
-                write_atomically(self._get_path(height), [encode(certified)])
+            write_atomically(self._get_path(height), [encode(certified)])
         except OSError as error:
             logger.error(
                 "Cannot store block %d (%s), so a restart needs another validator's model; free disk space.",
@@ -86,18 +91,21 @@ class Journal:
     def drop_through(self, height: int) -> None:
         """Delete the rounds up to this height."""
         with self._lock:
-            dropped = [item for item in self.rounds if item.block.height <= height]
+            dropped = [certified for certified in self.rounds if certified.block.height <= height]
             self.rounds = self.rounds[len(dropped) :]
 
-        for item in dropped if self._has_files else ():
+        if not self._has_files:
+            return
+        for certified in dropped:
             with suppress(OSError):  # the next start finds the file, and tries again
-                self._get_path(item.block.height).unlink()
+                self._get_path(certified.block.height).unlink()
 
     def _get_path(self, height: int) -> Path:
         return self._folder / f"{height:020d}.round"
 
 
 def _read_round(path: Path) -> CertifiedRound | None:
+    """Return the round in a file, or None if the file is missing or damaged."""
     try:
         data = read_regular(path, MAX_BLOCK_BYTES)
         return None if data is None else decode(CertifiedRound, data)
@@ -120,7 +128,7 @@ class ValidatorModels(FileModels):
         self._genesis = genesis
 
     def get(self, digest: bytes) -> Vector | None:
-        """Return a vector of shape (D,), or None.
+        """Return a stored vector or a model that follows from the journal, of shape (D,), or None.
 
         Raises:
             DataError: If its file, or a step that leads to it, is damaged.

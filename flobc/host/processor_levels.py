@@ -14,7 +14,10 @@ _LEVEL_3_FLAGS = _LEVEL_2_FLAGS | {"abm", "avx", "avx2", "bmi1", "bmi2", "f16c",
 
 
 def list_processor_levels(cpuinfo: Path = Path("/proc/cpuinfo")) -> list[str]:
-    """Return LLVM's names of these classes, the fastest first. On ARM, ``generic`` already has vector instructions."""
+    """Return LLVM's names of the processor classes whose code runs on this machine, the fastest first.
+
+    ARM needs only ``generic``, which already has vector instructions there.
+    """
     with suppress(OSError), cpuinfo.open() as lines:
         flags = next((line.split() for line in lines if line.startswith("flags")), [])
         if _LEVEL_3_FLAGS.issubset(flags):

@@ -466,9 +466,10 @@ class ChainMetrics:
         self._note_stall(state_after)
 
     def _note_stall(self, state: ChainState) -> None:
-        """Set how many updates the open round lacks after its deadline, and log once for which trainers it waits."""
+        """Set the metric of the trainers that a stalled round lacks, and log a warning when a stall begins."""
         stalled_round = find_stalled_round(state)
-        self._meter.set("flobc_trainers", 0 if stalled_round is None else stalled_round.num_lacking, standing="lacking")
+        num_lacking = 0 if stalled_round is None else stalled_round.num_lacking
+        self._meter.set("flobc_trainers", num_lacking, standing="lacking")
 
         was_stalled = self._stalled_round is not None
         self._stalled_round = stalled_round

@@ -77,8 +77,12 @@ def _classify(record: bytes, error: RemoteProtocolError | None) -> tuple[Cause, 
     kind = find_kind(record)
     if kind is Join:  # honest newcomers repeat theirs while the chain has no place for them
         return "unsigned", b""
+
     if isinstance(error, AuthenticationError):
-        return ("strangers", b"") if error.claimed_sender is None else ("forged", error.claimed_sender)
+        if error.claimed_sender is None:
+            return "strangers", b""
+        return "forged", error.claimed_sender
+
     if kind is None or SENDING_RULES[kind].senders is None:
         return "unsigned", b""
     return "signed", get_sender(record)
@@ -121,7 +125,8 @@ class FloodMonitor:
 
         cause, member = _classify(record, error)
         source = _Source(topic, cause)
-        # An honest update that comes too late can be large, and its chunks cost only a lookup each.
+
+        # A chunk counts with a small fixed size: it costs only a lookup, and a late honest update can be large.
         is_chunk = cause == "unsigned" and find_kind(record) is UpdateChunk
         size_bytes = MEMBER_BYTES if is_chunk else len(record) + FRAME_BYTES
 
@@ -135,6 +140,7 @@ class FloodMonitor:
             self._publish()
 
     def _is_flooded(self, source: _Source) -> bool:
+        """Return whether the bytes of a topic and cause exceed their limit in the current minute."""
         if source.cause in ("strangers", "forged"):
             return self._bytes[source] > DISHONEST_LIMIT_BYTES
 
@@ -144,11 +150,17 @@ class FloodMonitor:
         return self._bytes[source] > HONEST_LIMIT_BYTES + num_rounds * num_members * MEMBER_BYTES
 
     def _describe(self, source: _Source) -> _Flood:
-        """Name the member with the most bytes, and count the others that have at least a tenth as many."""
+        """Return a flood's description, which names the member with the most bytes, if its records name members."""
         state = self._get_state()
         ranking = self._bytes_by_member[source].most_common()
-        name = state.get_name(ranking[0][0]) if ranking else ""
-        num_others = sum(10 * size_bytes >= ranking[0][1] for _, size_bytes in ranking[1:])
+
+        name = ""
+        num_others = 0
+        if ranking:
+            top_member, top_bytes = ranking[0]
+            name = state.get_name(top_member)
+            # Other members are counted if they have at least a tenth as many bytes.
+            num_others = sum(10 * size_bytes >= top_bytes for _, size_bytes in ranking[1:])
 
         sender = f"{name} (or {show_count(num_others, 'other member')})" if num_others else name
         records = _DESCRIPTIONS[source.cause].format(sender=sender)
@@ -179,7 +191,7 @@ class FloodMonitor:
         self._begin_window()
 
     def _publish(self) -> None:
-        """Set one series for each topic and cause, and keep the file current."""
+        """Update the metric ``flobc_flood`` for each topic and cause, and the file that lists the floods."""
         self._meter.clear("flobc_flood")
         for topic in get_args(TopicName):
             for cause in get_args(Cause):

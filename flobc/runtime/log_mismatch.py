@@ -25,12 +25,13 @@ class MismatchReport:
         self._path = directory / FILE_NAME
         self._loop = loop
 
-        left_s = 0.0
-        with contextlib.suppress(OSError):
-            left_s = self._path.stat().st_mtime + KEEP_S - time.time()
-        if left_s > 0:
+        remaining_s = 0.0
+        with contextlib.suppress(OSError):  # usually there is no report
+            remaining_s = self._path.stat().st_mtime + KEEP_S - time.time()
+
+        if remaining_s > 0:
             loop.metrics.set("flobc_log_mismatch", 1)
-            loop.scheduler.call_later(int(1000 * left_s), self._clear)
+            loop.scheduler.call_later(int(1000 * remaining_s), self._clear)
         else:
             self._clear()
 

@@ -231,15 +231,20 @@ class Snapshots:
         """Make the next start read the log from ``offset`` or earlier, as far as the log still has these records.
 
         Call this after the loop has ended, so that no worker writes a newer snapshot.
+
+        Args:
+            offset: The first record that should be read again.
+            log_start: The offset of the oldest record that the log still has.
         """
-        usable = [snapshot for snapshot in self._recent if snapshot.checkpoint.offset >= log_start]
-        earlier = [snapshot for snapshot in usable if snapshot.checkpoint.offset <= offset]
-        if earlier:
-            self._write(earlier[-1])
-        elif log_start == 0:
+        usable_snapshots = [snapshot for snapshot in self._recent if snapshot.checkpoint.offset >= log_start]
+        early_snapshots = [snapshot for snapshot in usable_snapshots if snapshot.checkpoint.offset <= offset]
+
+        if early_snapshots:
+            self._write(early_snapshots[-1])
+        elif log_start == 0:  # without a snapshot, the next start reads the whole log
             self._path.unlink(missing_ok=True)
-        elif usable:
-            self._write(usable[0])
+        elif usable_snapshots:  # the oldest one comes closest to ``offset``
+            self._write(usable_snapshots[0])
 
     def _write(self, snapshot: Snapshot) -> None:
         try:
