@@ -20,6 +20,7 @@ from flobc.protocol.genesis import ModelSpec
 from flobc.protocol.params import ChainParams
 from flobc.text.formatting import show_size
 
+_HOUR_MS = 3_600_000
 _QUANTITY_STEP_BYTES = 64 * MIB
 _STORE_MARGIN = 2
 """A store that is half full never triggers the alert StoreFillsSoon."""
@@ -103,13 +104,13 @@ class Capacity:
             params: Its params, with the codec that was chosen for the model.
 
         Raises:
-            UsageError: If a limit is too low. The message has the options of Helm with which none is.
+            UsageError: If a limit is too low. The message has the Helm options that raise the limits far enough.
         """
-        usual = Deployment(
+        deployment = Deployment(
             model.size,
             self.trainers,
             self.validators,
-            rounds_per_hour=3_600_000 / params.sync.round_timeout_ms,
+            rounds_per_hour=_HOUR_MS / params.sync.round_timeout_ms,
             sync=params.sync,
             chosen_params=params,
             trainers_per_process=self.trainers_per_pod,
@@ -119,32 +120,41 @@ class Capacity:
 
         shortages = []
         for limit in self.limits:
-            needed_bytes = _compute_least(limit, usual)
+            needed_bytes = _compute_least(limit, deployment)
             if limit.size_bytes < needed_bytes:
                 sizes = f"{show_size(limit.size_bytes)}, but needs {show_size(needed_bytes)}"
                 shortages.append(f"{limit.resource} has {sizes}")
 
         if shortages:
-            options = " ".join(f"--set {key}={show_quantity(size)}" for key, size in self._advise(usual).items())
+            options = " ".join(f"--set {key}={show_quantity(size)}" for key, size in self._advise(deployment).items())
             raise UsageError(
                 f"This release cannot hold a model of {model.size:,} weights with the codec {params.codec}: "
                 f"{'; '.join(shortages)} (`flobc docs sizing`). Give Helm these options: {options}"
             )
 
-    def _advise(self, usual: Deployment) -> dict[str, float]:
-        """Return the advised bytes for each key whose limit is lower. One key can set several limits."""
+    def _advise(self, deployment: Deployment) -> dict[str, float]:
+        """Return the advised size in bytes for each Helm key that should be raised.
+
+        If one key sets several limits, the largest advice counts.
+        """
         advice: dict[str, float] = {}
         for limit in self.limits:
-            need = _NEEDS[limit.resource]
-            size_bytes = max(need.margin * (need.usual or need.least)(usual), HEADROOM * _compute_least(limit, usual))
-            if size_bytes > max(limit.size_bytes, advice.get(limit.key, 0)):
-                advice[limit.key] = size_bytes
+            advised_bytes = _compute_advised(limit, deployment)
+            if advised_bytes > max(limit.size_bytes, advice.get(limit.key, 0)):
+                advice[limit.key] = advised_bytes
         return advice
 
 
-def _compute_least(limit: Limit, usual: Deployment) -> float:
+def _compute_advised(limit: Limit, deployment: Deployment) -> float:
+    """Return the advised size of a limit: the usual need with its margin, and at least the minimum with headroom."""
+    need = _NEEDS[limit.resource]
+    compute_usual = need.usual or need.least
+    return max(need.margin * compute_usual(deployment), HEADROOM * _compute_least(limit, deployment))
+
+
+def _compute_least(limit: Limit, deployment: Deployment) -> float:
     """Return the smallest size of a limit with which the chain runs."""
-    only_the_model = replace(usual, kept_blocks=0, process_bytes=0, task_bytes=0)
+    only_the_model = replace(deployment, kept_blocks=0, process_bytes=0, task_bytes=0)
     return limit.start_bytes + _NEEDS[limit.resource].least(only_the_model)
 
 
@@ -157,16 +167,22 @@ def parse_capacity(text: str) -> Capacity:
     try:
         document = json.loads(text)
         limits = tuple(
-            Limit(each["resource"], each["key"], float(each["bytes"]), MIB * float(each["startMi"]))
-            for each in document["limits"]
+            Limit(entry["resource"], entry["key"], float(entry["bytes"]), MIB * float(entry["startMi"]))
+            for entry in document["limits"]
         )
-        counts = [int(document[name]) for name in ("trainers", "validators", "perPod", "keptRounds")]
+        capacity = Capacity(
+            limits,
+            trainers=int(document["trainers"]),
+            validators=int(document["validators"]),
+            trainers_per_pod=int(document["perPod"]),
+            kept_update_rounds=int(document["keptRounds"]),
+        )
     except (KeyError, TypeError) as error:
         raise ValueError(f"it lacks {error}") from error
 
     if unknown := {limit.resource for limit in limits} - _NEEDS.keys():
         raise ValueError(f"it names {unknown}")
-    return Capacity(limits, *counts)
+    return capacity
 
 
 def show_quantity(size_bytes: float) -> str:

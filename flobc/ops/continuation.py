@@ -69,11 +69,12 @@ def build_continuation(reader: ChainReader) -> Continuation:
     configuration = reader.find_configuration()
     trainers = tuple(sorted(core.trainers))
     members = {*configuration.validators, *trainers}
-    # A name such as lab#2 is only a claim, which a genesis cannot hold.
+    # A name that the chain has numbered, such as lab#2, is not valid in a genesis (CHAIN-50, CHAIN-51).
     names = {key: name for key, name in get_names(old_genesis, core).items() if key in members and is_valid_name(name)}
 
     salt = hashlib.sha256(tagged("Continuation", compute_header_digest(header))).digest()
-    if old_genesis.salt in (SEEDED_SALT, SEEDED_NOISE_SALT):  # the new chain's keys are as easy to guess
+    # These salts mark a chain whose keys can be guessed. The new chain has the same keys, so it keeps the mark.
+    if old_genesis.salt in (SEEDED_SALT, SEEDED_NOISE_SALT):
         salt = old_genesis.salt
 
     genesis = replace(
@@ -132,11 +133,15 @@ def describe_study_continuation(name: str, dataset: str, rounds: int, height: in
 
 def write_continuation(root: Path, continuation: Continuation) -> None:
     """Write the genesis and the first model to a directory, as ``flobc ops genesis`` does."""
+    genesis = continuation.genesis
     (root / "initial").mkdir(parents=True, exist_ok=True)
-    FileModels(root / "initial").put(continuation.genesis.initial_model, continuation.model)
+
+    models = FileModels(root / "initial")
+    models.put(genesis.initial_model, continuation.model)
     if continuation.computed_tensors is not None:
-        FileModels(root / "initial").put(continuation.genesis.computed_tensors, continuation.computed_tensors)
-    write_atomically(root / "genesis", [encode(continuation.genesis)])
+        models.put(genesis.computed_tensors, continuation.computed_tensors)
+
+    write_atomically(root / "genesis", [encode(genesis)])
 
 
 def copy_system(old_root: Path, root: Path, height: int) -> None:

@@ -450,8 +450,9 @@ def check_progress(
 
 
 def _read_seals(client: LightClient, records: Sequence[tuple[float, bytes]]) -> Iterator[tuple[float, Seal]]:
-    """Yield the seals among these records that a validator of their height has signed, each with its time."""
-    first_heights = [1, *(item.header.height + 1 for item in client.reconfigurations)]
+    """Yield the time and the seal of each record that is a seal of a validator in force at the seal's height."""
+    # Each configuration comes into force at one of these heights.
+    first_heights = [1, *(reconfiguration.header.height + 1 for reconfiguration in client.reconfigurations)]
     all_validators = {key for height in first_heights for key in client.get_configuration(height).validators}
 
     for time_s, value in records:
@@ -461,14 +462,18 @@ def _read_seals(client: LightClient, records: Sequence[tuple[float, bytes]]) -> 
 
 
 def _find_split_seals(client: LightClient, records: Sequence[tuple[float, bytes]], above: int) -> SplitSeals | None:
-    """Return the seals among these records that end the chain for good, if there are any ``above`` a height."""
+    """Return split seals that end the chain for good, or None. Only heights greater than ``above`` are examined."""
     seals_by_height: dict[int, dict[bytes, bytes]] = {}
     for _, seal in _read_seals(client, records):
         if seal.height > above:
-            seals_by_height.setdefault(seal.height, {}).setdefault(seal.validator, seal.header)
+            header_by_validator = seals_by_height.setdefault(seal.height, {})
+            header_by_validator.setdefault(seal.validator, seal.header)  # a validator's first seal counts
 
-    splits = (judge_seals(client.get_configuration(height), height, seals) for height, seals in seals_by_height.items())
-    return next(filter(None, splits), None)
+    for height, header_by_validator in seals_by_height.items():
+        split = judge_seals(client.get_configuration(height), height, header_by_validator)
+        if split is not None:
+            return split
+    return None
 
 
 def _list_certified(client: LightClient, records: Sequence[tuple[float, bytes]]) -> dict[int, float]:
@@ -830,7 +835,7 @@ def _check_validators(state: ChainState, blocks: Sequence[Block]) -> CheckResult
 def _check_assessments(state: ChainState, blocks: Sequence[Block]) -> Iterator[CheckResult]:
     """Yield a warning for each validator that seals blocks, but has missed the last pass of most of them (JOINT-5).
 
-    Such a validator is heard, so each pass waits for it again.
+    Because it writes to the log, such a validator does not stay marked as absent, and each pass waits for it again.
     """
     scored_blocks = [block for block in blocks if block.body.passes and block.header.validators == state.validators]
     sealers = {seal.validator for block in scored_blocks for seal in block.certificate}
@@ -890,7 +895,7 @@ def check_open_round(target: DoctorTarget, genesis: Genesis) -> Iterator[CheckRe
     except FlobcError:
         return
 
-    is_finished = 0 < (target.rounds or 0) <= state.height
+    is_finished = target.rounds is not None and 0 < target.rounds <= state.height  # 0 rounds means no end
     try:
         if target.kafka is not None and not is_finished:
             state = read_open_round(target.kafka, state)
@@ -900,7 +905,10 @@ def check_open_round(target: DoctorTarget, genesis: Genesis) -> Iterator[CheckRe
 
 
 def check_attendance(state: ChainState, target: DoctorTarget, *, is_study: bool = False) -> CheckResult:
-    """Return for which trainers the open round waits after its deadline, or else how many more may fail (SYNC-30).
+    """Check whether enough trainers send updates for rounds to close (SYNC-30).
+
+    If the open round is stalled, the result names the trainers for which it waits. Otherwise it says how many trainers
+    a round needs.
 
     Raises:
         UsageError: If the round needs a plug-in that is not allowed here.
@@ -921,14 +929,15 @@ def check_attendance(state: ChainState, target: DoctorTarget, *, is_study: bool 
 
 
 def _check_spare_trainers(state: ChainState) -> CheckResult:
-    """Return how many of the due trainers a round needs. It is a warning if silent ones have left none to spare."""
+    """Report how many of the due trainers a round needs. Warn if some are silent, and no further one may fail."""
     due_trainers = list_due_trainers(state.core.trust, state.core.trainers)
     num_needed = count_needed(state.params.sync, len(due_trainers))
     message = f"a round needs updates of {num_needed} of the {show_count(len(due_trainers), 'trainer')} that are due"
 
     absent_trainers = {absence.trainer for absence in compute_attendance(state.params, state.core).absences}
     silent_names = sorted(map(state.get_name, absent_trainers.intersection(due_trainers)))
-    if not silent_names or not num_needed or len(due_trainers) - len(silent_names) > num_needed:
+    num_spare = len(due_trainers) - len(silent_names) - num_needed
+    if not silent_names or not num_needed or num_spare > 0:
         return CheckResult("ok", ATTENDANCE, message)
 
     names = _show_names(silent_names)

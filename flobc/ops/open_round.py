@@ -19,7 +19,7 @@ _WINDOWS = (200, 5_000)
 
 
 def read_open_round(kafka: str, certified_state: ChainState) -> ChainState:
-    """Return ``follow_open_round`` for the log in the Kafka at this address.
+    """Read the open round from the Kafka at this address, and return the state that ``follow_open_round`` gives.
 
     Raises:
         TransientError: If Kafka does not answer.
@@ -28,7 +28,11 @@ def read_open_round(kafka: str, certified_state: ChainState) -> ChainState:
     """
     settings = dataclasses.replace(find_kafka(kafka, "doctor"), connect_timeout_s=5, request_timeout_s=5)
     topic = get_topic_names(certified_state.genesis).log
-    return follow_open_round(certified_state, lambda count: [value for _, value in read_newest(settings, topic, count)])
+
+    def read_last(count: int) -> list[bytes]:
+        return [value for _, value in read_newest(settings, topic, count)]
+
+    return follow_open_round(certified_state, read_last)
 
 
 def follow_open_round(certified_state: ChainState, read_last: Callable[[int], Sequence[bytes]]) -> ChainState:
@@ -55,13 +59,15 @@ def follow_open_round(certified_state: ChainState, read_last: Callable[[int], Se
     for count in _WINDOWS:
         records = read_last(count)
 
-        # Votes for the open round can precede the newest block's seals, but not those of the block before.
-        has_whole_round = len(records) < count or any(sealed < height for sealed in read_heights(records, Seal))
+        # Votes for the open round can precede the newest block's seals, but not the seals of an earlier block.
+        is_whole_log = len(records) < count
+        has_whole_round = is_whole_log or any(seal_height < height for seal_height in read_heights(records, Seal))
         if not has_whole_round:
             continue
 
         state = certified_state
-        if any(expired > height for expired in read_heights(records, Timeout)):
+        is_overdue = any(timeout_height > height for timeout_height in read_heights(records, Timeout))
+        if is_overdue:
             for step in fold_log(state, records):
                 state = step.after
         return state

@@ -31,13 +31,18 @@ def store_next_generation(release: Release, continuation: Continuation) -> str:
     old_annotations = release.read_config_map(name).annotations
     old_generation = int(old_annotations.get(GENERATION, 1))
     generation = old_generation + 1
-    first_name = name if old_generation == 1 else name.removesuffix(f"-{old_generation}")
+    base_name = name if old_generation == 1 else name.removesuffix(f"-{old_generation}")
 
     # A change that was under way names the old chain, so the new one cannot carry it out.
     annotations = {key: value for key, value in old_annotations.items() if key not in (NEXT_OPTIONS, NEXT_PLAN)}
     annotations[GENERATION] = str(generation)
-    release.copy_config_map(name, f"{first_name}-{generation}", {"genesis": encode(continuation.genesis)}, annotations)
+    release.copy_config_map(name, f"{base_name}-{generation}", {"genesis": encode(continuation.genesis)}, annotations)
 
-    learners = (workload for workload in release.list_workloads() if workload.role in ("validator", "trainer"))
-    rounds = max((int(workload.environment.get("FLOBC_ROUNDS", 0)) for workload in learners), default=0)
-    return f"genesis.generation={generation},rounds={count_remaining_rounds(rounds, continuation.height)}"
+    remaining_rounds = count_remaining_rounds(_read_rounds(release), continuation.height)
+    return f"genesis.generation={generation},rounds={remaining_rounds}"
+
+
+def _read_rounds(release: Release) -> int:
+    """Return after how many rounds a release's validators and trainers stop, or 0 if they have no limit."""
+    workloads = (workload for workload in release.list_workloads() if workload.role in ("validator", "trainer"))
+    return max((int(workload.environment.get("FLOBC_ROUNDS", 0)) for workload in workloads), default=0)

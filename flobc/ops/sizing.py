@@ -166,8 +166,9 @@ def compute_log_bytes(chain: Deployment) -> int:
     Updates that arrive together form a list, which adds up to 186 bytes per validator. A round has up to 100 lists.
     """
     lists = chain.lists or min(chain.trainers, 100)
-    size_bytes = (665 + 14 * chain.trainers + 186 * lists) * chain.validators + 211 * chain.trainers
-    return size_bytes + RECORD_BYTES * (3 + lists) * chain.validators
+    records_per_validator = lists + 3  # an assessment, a ready and a seal
+    bytes_per_validator = 665 + 14 * chain.trainers + 186 * lists + RECORD_BYTES * records_per_validator
+    return bytes_per_validator * chain.validators + 211 * chain.trainers
 
 
 def compute_kafka_disk(chain: Deployment) -> float:
@@ -175,11 +176,14 @@ def compute_kafka_disk(chain: Deployment) -> float:
 
     Updates stay for up to twice the time in which a validator may need them, and five minutes more.
     """
-    log_bytes = compute_log_bytes(chain)
+    log_bytes = chain.max_blocks * compute_log_bytes(chain) + SEGMENT_BYTES
+
     window_s = compute_updates_window_s(chain.sync) or 0
-    rounds = 2 * window_s / (chain.sync.round_timeout_ms / 1000) + CHECK_HOURS * chain.rounds_per_hour
-    rounds = max(rounds, chain.kept_update_rounds)
-    return chain.max_blocks * log_bytes + SEGMENT_BYTES + rounds * chain.updates_per_round * chain.update_bytes
+    round_s = chain.sync.round_timeout_ms / 1000
+    retained_rounds = 2 * window_s / round_s + CHECK_HOURS * chain.rounds_per_hour
+    stored_rounds = max(retained_rounds, chain.kept_update_rounds)
+
+    return log_bytes + stored_rounds * chain.updates_per_round * chain.update_bytes
 
 
 def compute_redis_memory(chain: Deployment) -> float:
@@ -189,7 +193,12 @@ def compute_redis_memory(chain: Deployment) -> float:
     intervals between snapshots.
     """
     entry_bytes = compute_block_bytes(chain) + compute_state_bytes(chain) + ENTRY_BYTES
-    models_bytes = 5 * chain.model_bytes + 2 * chain.served_state_bytes + 2 * chain.interval * chain.step_bytes
+
+    first_and_best_bytes = 2 * chain.model_bytes
+    snapshots_bytes = 3 * chain.model_bytes + 2 * chain.served_state_bytes
+    steps_bytes = 2 * chain.interval * chain.step_bytes
+    models_bytes = first_and_best_bytes + snapshots_bytes + steps_bytes
+
     return chain.max_blocks * entry_bytes + models_bytes + chain.computed_bytes
 
 
@@ -214,11 +223,18 @@ def compute_validator_disk(chain: Deployment) -> float:
         round_bytes = chain.trainers * chain.update_bytes
         journal_rounds = min(CHECKPOINT_ROUNDS, (chain.model_bytes + chain.state_bytes) // round_bytes + 1)
 
-    updates = (chain.late_rounds + 1 + max(LINGERING_ROUNDS, journal_rounds)) * chain.updates_per_round
-    models = chain.late_rounds + 4 + bool(journal_rounds)  # earlier bases stay only if updates are scored alone
-    steps = max(FEWEST_STEPS, chain.steps_per_model, journal_rounds) + 1
-    models_bytes = models * chain.model_bytes + chain.computed_bytes
-    return updates * chain.update_bytes + steps * chain.step_bytes + models_bytes + 3 * chain.state_bytes
+    update_rounds = chain.late_rounds + 1 + max(LINGERING_ROUNDS, journal_rounds)
+    updates_bytes = update_rounds * chain.updates_per_round * chain.update_bytes
+
+    num_steps = max(FEWEST_STEPS, chain.steps_per_model, journal_rounds) + 1
+    steps_bytes = num_steps * chain.step_bytes
+
+    num_models = 4 + chain.late_rounds  # the bases of late updates stay only if updates are scored alone
+    if journal_rounds:
+        num_models += 1
+    models_bytes = num_models * chain.model_bytes + chain.computed_bytes
+
+    return updates_bytes + steps_bytes + models_bytes + 3 * chain.state_bytes
 
 
 def compute_trainer_disk(chain: Deployment) -> float:

@@ -114,7 +114,11 @@ def publish_genesis(options: Sequence[str]) -> None:
 
 
 def _require_no_other_chain(volume: Path, genesis: bytes) -> None:
-    """Refuse a volume on which the validator would not start. Deleting it later would delete the only first model."""
+    """Raise UsageError if the volume has the genesis of another chain.
+
+    The validator would not start on this volume, and deleting the volume then would delete the only copy of the first
+    model.
+    """
     stored = volume / "genesis"
     if stored.exists() and stored.read_bytes() != genesis:
         raise UsageError(

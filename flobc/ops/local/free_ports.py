@@ -40,7 +40,7 @@ def find_free_port(host: str = "127.0.0.1") -> int:
 def find_free_addresses(host: str, count: int, existing: Sequence[str] = ()) -> tuple[str, ...]:
     """Return the ``existing`` addresses, followed by free ones as ``HOST:PORT`` until there are ``count``.
 
-    The new ones differ from all others, also if the shared file cannot be written.
+    Each new address differs from all others, even if the file of reserved ports cannot be written.
     """
     addresses = list(existing)
     while len(addresses) < count:
