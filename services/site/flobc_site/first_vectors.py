@@ -37,9 +37,10 @@ class Source:
 
 
 def obtain_first_vectors(inputs: Path, data: Path, source: Source, store: Path | None) -> None:
-    """Take each first vector from the site, from the task if it builds the same bytes, or else from a validator.
+    """Get and check a study's first model and computed tensors, and store them for the site's validator.
 
-    This runs the task's code and holds its model, so call it in a process that ends afterwards.
+    Each vector comes from the site's input, from the task if it builds the same bytes, or else from a validator. This
+    runs the task's code and holds its model, so call it in a process that ends afterwards.
 
     Args:
         inputs: The folder that the site has written.

@@ -298,7 +298,7 @@ class Job:
         rehearse_export(task, self._genesis.task, self._genesis.model, source)
 
     def _check_computed(self) -> None:
-        """Compare the computed tensors that came with the proposal, and note those that no site can compare."""
+        """Check the computed tensors that came with the proposal, and add a note if some digests are unconfirmed."""
         if self._proposal.computed_tensors:
             vector = self._read_given(self._genesis.computed_tensors)
             if vector is None:
@@ -414,10 +414,12 @@ class Job:
         proposal = self._proposal
         if proposal.start is not None:  # the steward's review names an earlier model
             return True
-        if proposal.first_model:
-            given = self._read_given(self._genesis.initial_model)
-            return given is not None and is_same_first_model(given, self._built_model, self._genesis.model)
 
+        if proposal.first_model:  # the whole model came with the proposal
+            given_model = self._read_given(self._genesis.initial_model)
+            return given_model is not None and is_same_first_model(given_model, self._built_model, self._genesis.model)
+
+        # Otherwise the proposal has only the model's digest and its sketch.
         if self._has_digest(self._built_model, self._genesis.initial_model):
             return True
         return are_sketches_close(proposal.first_model_sketch, compute_sketch(self._built_model))
@@ -436,10 +438,12 @@ class Job:
         return built if built is not None and self._has_digest(built, digest) else None
 
     def require_announced(self, first_model: Vector) -> None:
-        """Check a whole first model of shape (D,). Before the consent, the site saw only its sketch (STUDY-34).
+        """Check that a first model of shape (D,) is the one that the task builds (STUDY-34).
+
+        Before its consent, the site could compare only the model's sketch.
 
         Raises:
-            DataError: If it is not the task's own, and no steward has accepted that.
+            DataError: If the model is not the task's own, and no steward has accepted that.
         """
         if not self.plan.trains or self._proposal.start is not None:
             return

@@ -47,15 +47,19 @@ class Publisher:
         self._link.publish(record)
 
     def end_step(self, now_s: int) -> list[str]:
-        """Forget the records that this step has not sent, and return a problem for each overdue one (STUDY-33)."""
-        sent = self._sent_in_step
+        """End a step of the site, and return a problem for each record that the board has lacked too long (STUDY-33).
+
+        The site sends a record in every step until the board has it. So a record that this step has not sent is no
+        longer tracked.
+        """
+        sent_records = self._sent_in_step
         self._sent_in_step = {}
-        if self._link.problem is not None:  # that problem is reported, and nothing is sent meanwhile
-            sent = {}
-        self._first_sent_s = {digest: self._first_sent_s[digest] for digest in sent}
+        if self._link.problem is not None:  # the link's problem is reported instead, and nothing is sent meanwhile
+            sent_records = {}
+        self._first_sent_s = {digest: self._first_sent_s[digest] for digest in sent_records}
 
         problems = []
-        for digest, (record, study_name) in sent.items():
+        for digest, (record, study_name) in sent_records.items():
             if now_s >= self._first_sent_s[digest] + MISSING_AFTER_S:
                 subject = f"the {record.kind} of the study {study_name}" if study_name else f"a {record.kind}"
                 problems.append(

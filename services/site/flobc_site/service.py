@@ -364,18 +364,20 @@ class SiteService:
     def _restore_starts(self, board: Board, now_s: int) -> None:
         """Send the proposal and the Start of each unfinished study to a board that has lost them (STUDY-33).
 
-        Without them, the board takes no reports. Where it refuses them, a running study becomes a problem.
+        Without these records, the board accepts no reports. If it refuses them while the study still runs at this
+        site, the site reports a problem.
         """
         if board.federation.versions != self._state.federation.versions:
-            return  # the changes of the members come first, and are reported if they stay away
+            return  # the board must get the changes of membership first; if it does not, that is reported elsewhere
 
-        awaiting = {study_id for study_id, outcome in self._outcomes.outcomes.items() if outcome.awaited}
-        for proof in list_lost_starts(self._state, board, awaiting):
+        awaiting_studies = {study_id for study_id, outcome in self._outcomes.outcomes.items() if outcome.awaited}
+        for proof in list_lost_starts(self._state, board, awaiting_studies):
             study = board.studies.get(proof.proposal.digest)
             records = (proof.proposal, proof.start) if study is None else (proof.start,)
             participation = self._state.find(proof.proposal.digest)
 
-            if not any(map(board.has_refused, records)) and (study is None or study.is_open):
+            may_start = study is None or study.is_open
+            if may_start and not any(map(board.has_refused, records)):
                 for record in records:
                     self._publisher.relay(record, self._state, board, now_s)
             elif participation is not None and participation.end is None:

@@ -224,20 +224,25 @@ class Supervisor:
     def _has_all_first_vectors(self) -> bool:
         """Return whether the input has the study's first vectors, and the site's check has seen all their values."""
         proposal = self._study.proposed.proposal
-        has_model = proposal.start is not None or bool(proposal.first_model)
-        has_computed = bool(proposal.computed_tensors) or not proposal.genesis.computed_tensors
-        is_checked = has_model and has_computed
-        return is_checked and all(map(FileModels(self._inputs / MODELS).has, self._study.genesis.first_vectors))
+        is_model_checked = proposal.start is not None or bool(proposal.first_model)
+        are_tensors_checked = bool(proposal.computed_tensors) or not proposal.genesis.computed_tensors
+        if not (is_model_checked and are_tensors_checked):
+            return False
+
+        input_models = FileModels(self._inputs / MODELS)
+        return all(input_models.has(digest) for digest in self._study.genesis.first_vectors)
 
     def _obtain_first_vectors(self) -> None:
         """Fetch and check the first vectors once, in a process whose memory the nodes do not inherit."""
         marker = self._work / _FIRST_VECTORS_CHECKED
-        if marker.exists() or not (self._job.plan.trains or self._plan.listen):
+        has_validator = bool(self._plan.listen)
+        if marker.exists() or not (self._job.plan.trains or has_validator):
             return
 
         tls = replace(self._tls, proxy=read_settings(KafkaCommand).build_proxy())  # the only way out of a sandbox
         source = Source(self._plan.validators, tls, self._study.genesis)
-        store = self._work / "validator" / "models" if self._plan.listen else None
+        store = self._work / "validator" / "models" if has_validator else None
+
         with ProcessPool(1) as pool:
             pool.call(obtain_first_vectors, self._inputs, self._data, source, store)
         marker.touch()

@@ -478,19 +478,22 @@ class TrainerHost:
         """
         sync = self._follower.state.params.sync
         window_s = compute_updates_window_s(sync)
-        is_kept = self._pace.keeps_updates or window_s is None
-        period_s = max(SHORTEST_REPEAT_S, sync.round_timeout_ms / 1000 if window_s is None else window_s / 2)
+        keeps_all_copies = self._pace.keeps_updates or window_s is None
+
+        wanted_period_s = sync.round_timeout_ms / 1000 if window_s is None else window_s / 2
+        period_ms = int(1000 * max(SHORTEST_REPEAT_S, wanted_period_s))
 
         def repeat(last_height: int, num_stalled_periods: int) -> None:
             height = self._follower.state.height
             is_stalled = height == last_height and not self._pace.stop_height.is_reached(height)
             num_periods = num_stalled_periods + 1 if is_stalled else 0
 
-            is_power_of_two = num_periods.bit_count() == 1
-            if is_stalled and (is_power_of_two or not is_kept):
+            is_power_of_two = num_periods.bit_count() == 1  # sending only then doubles the pauses
+            if is_stalled and (is_power_of_two or not keeps_all_copies):
                 for trainer in self._trainers:
                     trainer.send_again()
-            self._loop.scheduler.call_later(int(1000 * period_s), lambda: repeat(height, num_periods))
+
+            self._loop.scheduler.call_later(period_ms, lambda: repeat(height, num_periods))
 
         repeat(last_height=-1, num_stalled_periods=0)  # no block has this height, so this only starts the timer
 

@@ -193,15 +193,14 @@ def build_trainer_context(engine: LearningEngine, settings: TrainerSettings) -> 
 
 
 def add_training_threads(loop: EventLoop, num_trainers: int) -> None:
-    """Give the trainings their own threads: one for each trainer, but at most one for each core.
+    """Give the trainings their own worker threads: one for each trainer, but at most one for each core.
 
-    Each such thread builds its own module, so a process with one trainer holds one.
+    Each worker builds its own model and optimizer. A GPU may have no room for several, so it gets a single worker.
     """
-    threads = count_training_threads(num_trainers)
-    # Each worker has its own model and optimizer, for which a GPU may have no room.
+    threads_per_training = count_training_threads(num_trainers)
     num_workers = 1 if uses_gpu() else min(num_trainers, available_cores())
-    loop.add_workers("train", num_workers, partial(prepare_training_thread, threads))
-    logger.info("a training uses %s", show_count(threads, "thread"))
+    loop.add_workers("train", num_workers, partial(prepare_training_thread, threads_per_training))
+    logger.info("a training uses %s", show_count(threads_per_training, "thread"))
 
 
 def build_batching(engine: LearningEngine, specs: Sequence[TrainerSpec], loop: EventLoop) -> BatchedTraining | None:

@@ -156,35 +156,36 @@ class HeldResiduals(FileModels):
         # worse than losing the residual.
         super().__init__(directory, fsync=False)
         self._lock = threading.Lock()
-        self._held: dict[bytes, Vector] = {}
-        self._used: frozenset[bytes] = frozenset()
+        self._in_memory: dict[bytes, Vector] = {}
+        self._in_use: frozenset[bytes] = frozenset()  # the digests of the last ``keep_only``
 
     def put(self, digest: bytes, model: Vector) -> None:
-        """Add the newest residual."""
+        """Add the newest residual, and move the older ones that are not in use from memory to files."""
         with self._lock:
-            replaced = {key: self._held.pop(key) for key in self._held.keys() - self._used}
-            self._held[digest] = model
+            unused_digests = self._in_memory.keys() - self._in_use
+            evicted = {key: self._in_memory.pop(key) for key in unused_digests}
+            self._in_memory[digest] = model
 
-        self._write(replaced)
+        self._write(evicted)
         if not is_large(len(model)):
             super().put(digest, model)
 
     def get(self, digest: bytes) -> Vector | None:
         """Return a residual, or None."""
-        residual = self._held.get(digest)
+        residual = self._in_memory.get(digest)
         return super().get(digest) if residual is None else residual
 
     def keep_only(self, digests: frozenset[bytes]) -> None:
         """Delete all residuals except these."""
         with self._lock:
-            self._used = digests
-            self._held = {key: residual for key, residual in self._held.items() if key in digests}
+            self._in_use = digests
+            self._in_memory = {key: residual for key, residual in self._in_memory.items() if key in digests}
         super().keep_only(digests)
 
     def save(self) -> None:
         """Store the residuals that are only in memory. A failure is only logged."""
         try:
-            self._write(self._held.copy())
+            self._write(self._in_memory.copy())
         except OSError as error:
             logger.warning("Cannot store the residual of an update (%s), so it is lost; free disk space.", error)
 

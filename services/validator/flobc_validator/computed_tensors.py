@@ -25,10 +25,12 @@ class ComputedTensors:
         self._is_checked = not genesis.computed_tensors
 
     def check(self) -> None:
-        """Fetch and compare the vector, unless that is done. If no validator sends it now, a later call tries again.
+        """Fetch the chain's computed tensors, and compare them once with the task's own.
+
+        If no validator sends them now, the next call tries again.
 
         Raises:
-            UsageError: If a tensor in it lacks its digest, or is not close to the task's own.
+            UsageError: If a tensor does not match its digest, or is not close to the task's own.
         """
         if self._is_checked:
             return

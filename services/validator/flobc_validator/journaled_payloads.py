@@ -32,9 +32,9 @@ class JournaledPayloads:
         return self._store.list_headers()
 
     def drop(self, updates: Collection[bytes]) -> None:
-        """Delete these payloads and those of earlier calls, unless a restart would replay them."""
-        replayed = {update for certified in self._journal.rounds for update in certified.block.body.updates}
+        """Delete payloads. A payload that a restart would replay from the journal is left for a later call."""
+        journaled = {update for certified in self._journal.rounds for update in certified.block.body.updates}
         with self._lock:
             unwanted = self._postponed.union(updates)
-            self._postponed = unwanted & replayed
-        self._store.drop(unwanted - replayed)
+            self._postponed = unwanted & journaled
+        self._store.drop(unwanted - journaled)

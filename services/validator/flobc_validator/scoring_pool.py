@@ -315,8 +315,10 @@ class ScoringProcesses:
         """Delete all models and steps except these and those that the journal needs. Then start a due checkpoint."""
         rounds = self.journal.rounds
         checkpoints = [certified.parent for certified in rounds if self._is_stored(certified.parent)]
-        being_fetched = [certified.parent for certified in rounds[-LATE_ROUNDS:]]
-        self._models.keep_only(digests.union(*(header.vectors for header in checkpoints + being_fetched)))
+        recent_parents = [certified.parent for certified in rounds[-LATE_ROUNDS:]]  # late nodes may still fetch them
+        needed_vectors = {digest for header in checkpoints + recent_parents for digest in header.vectors}
+
+        self._models.keep_only(digests.union(needed_vectors))
         self._steps.keep_only(digests.union(_list_steps(rounds)))
         self._start_disk_work(partial(self._shorten_journal, digests))
 
@@ -329,14 +331,18 @@ class ScoringProcesses:
         Raises:
             DataError: If the vector is damaged.
         """
-        for certified in self.journal.rounds[-1:]:
-            header = certified.block.header
-            # A worker that lacks the vectors may be waiting for the very node that asks.
-            is_in_memory = header.model == self._computed_model and not self._is_stored(header)
-            if digest in header.vectors and is_in_memory and self._requested_checkpoints.admit(header.height):
-                with suppress(TransientError):  # with a full disk, the model still follows from its steps
-                    self.store_checkpoint()
+        rounds = self.journal.rounds
+        if rounds and digest in rounds[-1].block.header.vectors:
+            self._store_requested_checkpoint(rounds[-1].block.header)
         return self._models.open(digest) or self._models.get(digest)
+
+    def _store_requested_checkpoint(self, newest: Header) -> None:
+        """Store the newest block's vectors if they are only in the worker's memory, and the rate limit allows it."""
+        # A worker that lacks the vectors must not be called, because it may be waiting for the very node that asks.
+        is_only_in_memory = newest.model == self._computed_model and not self._is_stored(newest)
+        if is_only_in_memory and self._requested_checkpoints.admit(newest.height):
+            with suppress(TransientError):  # with a full disk, the model still follows from its steps
+                self.store_checkpoint()
 
     def store_checkpoint(self) -> None:
         """Store the vectors of the newest certified block, unless they are stored or cannot be computed here.
@@ -349,7 +355,7 @@ class ScoringProcesses:
             self._call(_store_checkpoint, rounds)
 
     def _catch_up(self) -> None:
-        """Have the first worker compute the vectors of the newest certified block, unless it can read them."""
+        """Have the first worker compute the vectors of the newest certified block, unless they are small and stored."""
         rounds = self.journal.rounds
         if not rounds:
             return
@@ -363,22 +369,26 @@ class ScoringProcesses:
         return all(map(self._models.has, header.vectors))
 
     def _shorten_journal(self, kept_digests: frozenset[bytes]) -> None:
-        """Store a checkpoint if one is due, and drop the rounds before the newest one from the journal.
+        """Store a checkpoint if one is due, and drop the rounds up to the newest checkpoint from the journal.
 
-        Those of their models that must be kept, such as the best one, are stored first.
+        The models of dropped rounds can no longer be computed. So those in ``kept_digests``, such as the best model,
+        are stored first.
         """
         rounds = self.journal.rounds
         if self._has_large_vectors:
             self._steps.flush(_list_steps(rounds[-1:]))
-            if self._is_checkpoint_due(rounds[self._count_covered(rounds) :]):
+            rounds_since_checkpoint = rounds[self._count_covered(rounds) :]
+            if self._is_checkpoint_due(rounds_since_checkpoint):
                 self.store_checkpoint()
 
-        covered = rounds[: self._count_covered(rounds)]
-        if covered:
-            kept_models = kept_digests.intersection(certified.block.header.model for certified in covered)
-            if self._has_large_vectors and not all(map(self._models.has, kept_models)):
-                self._call(_save, kept_models)
-            self.journal.drop_through(covered[-1].block.height)
+        covered_rounds = rounds[: self._count_covered(rounds)]  # counted again, because of a new checkpoint
+        if not covered_rounds:
+            return
+
+        kept_models = kept_digests.intersection(certified.block.header.model for certified in covered_rounds)
+        if self._has_large_vectors and not all(map(self._models.has, kept_models)):
+            self._call(_save, kept_models)
+        self.journal.drop_through(covered_rounds[-1].block.height)
 
     def _count_covered(self, rounds: Sequence[CertifiedRound]) -> int:
         """Return how many of the journal's rounds lead up to the newest checkpoint."""
@@ -386,7 +396,10 @@ class ScoringProcesses:
         return max(counts, default=0)
 
     def _is_checkpoint_due(self, rounds: Sequence[CertifiedRound]) -> bool:
-        """Return whether the rounds since the checkpoint are too many, or their updates larger than a new one."""
+        """Return whether a new checkpoint is due, given the rounds since the last one.
+
+        It is due after ``CHECKPOINT_ROUNDS`` rounds, or once their updates take more space than a checkpoint.
+        """
         if not rounds:
             return False
 

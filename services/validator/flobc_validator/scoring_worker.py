@@ -171,7 +171,12 @@ def _load_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker
 
 
 def load_common_examples(genesis: Genesis, path: Path) -> tuple[CommonExamples | None, str | None]:
-    """Return the chain's common examples from a file, or else why it does not hold them, as a clause (JOINT-3)."""
+    """Load the chain's common examples from a file (JOINT-3).
+
+    Returns:
+        The examples and None, or None and a clause that says what is wrong with the file. Both are None if the chain
+        has no common examples.
+    """
     if not genesis.common_examples:
         return None, None
 

@@ -57,17 +57,20 @@ class WorkingSet:
         self._vectors = {digest: vector for digest, vector in self._vectors.items() if digest in digests}
 
     def save(self, digests: Iterable[bytes]) -> None:
-        """Store those of these vectors that are in memory or follow from steps, and are not stored yet.
+        """Write vectors to disk. A vector is skipped if it is neither in memory nor follows from stored steps.
 
         Raises:
-            OSError: If the disk does not take one.
+            OSError: If a vector cannot be written.
         """
         for digest in digests:
-            if not self._stored.has(digest):
-                vector = self._vectors.get(digest)
-                vector = get_if_intact(self._stored.local.get, digest) if vector is None else vector
-                if vector is not None:
-                    self._stored.put(digest, vector)
+            if self._stored.has(digest):
+                continue
+
+            vector = self._vectors.get(digest)
+            if vector is None:
+                vector = get_if_intact(self._stored.local.get, digest)
+            if vector is not None:
+                self._stored.put(digest, vector)
 
 
 class RoundFollower:
@@ -86,15 +89,15 @@ class RoundFollower:
         self._engine = engine
         self._vectors = vectors
         self._head: Header | None = None
-        self._unusable_height = 0
+        self._unusable_height = 0  # of the last round whose replay has failed for good
 
     def catch_up(self, rounds: Sequence[CertifiedRound]) -> None:
-        """Compute the vectors of the last of the journal's rounds, and free all others.
+        """Replay the journal's ``rounds`` to get the vectors of the newest block, and free all other vectors.
 
-        If a round fails, the vectors are fetched when they are needed.
+        If a replay fails, the vectors are fetched from other validators when they are needed.
 
         Raises:
-            TransientError: If a round has failed, but may succeed in the next call.
+            TransientError: If a replay has failed, but may succeed in the next call.
         """
         newest = rounds[-1].block.header
         if self._is_behind(newest):  # a later call has overtaken this one
@@ -135,13 +138,17 @@ class RoundFollower:
             raise NotFoundError(f"The vectors of block {parent.height} have been replaced by newer ones.")
 
     def _list_missing(self, rounds: Sequence[CertifiedRound]) -> Sequence[CertifiedRound]:
-        """Return the rounds that lead from the newest available vectors to the last round, or none after a gap."""
+        """Return the rounds to replay: those after the newest block whose vectors the validator has.
+
+        There are none if a round on this way is missing from the journal, or has failed before.
+        """
         child = rounds[-1].block.header
         if self.has_vectors(child):
             return ()
 
         for index, certified in reversed(list(enumerate(rounds))):
-            if certified.block.header != child or child.height == self._unusable_height:
+            is_gap = certified.block.header != child
+            if is_gap or child.height == self._unusable_height:
                 break
             if self.has_vectors(certified.parent):
                 return rounds[index:]
@@ -152,6 +159,12 @@ class RoundFollower:
         return self._head is not None and header.height < self._head.height
 
     def _replay(self, certified: CertifiedRound) -> None:
+        """Aggregate a certified round again, and keep only its vectors.
+
+        Raises:
+            NotFoundError: If a payload or a vector of the parent is not available.
+            LocalProtocolError: If a payload is faulty, or the result differs from the block's.
+        """
         header = certified.block.header
         self._vectors.keep_only(frozenset((*certified.parent.vectors, *header.vectors)))
         try:
