@@ -250,7 +250,7 @@ def describe_unsupported(system: str, machine: str, version: str) -> str | None:
     Args:
         system: As in ``sys.platform``.
         machine: As in ``platform.machine``.
-        version: That of macOS, or on Linux that of glibc, which is empty with another C library.
+        version: The version of macOS, or of glibc on Linux. It is empty on a Linux with another C library.
     """
     if system == "darwin":
         machines, oldest = MAC_WHEELS

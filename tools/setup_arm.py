@@ -38,32 +38,44 @@ exec {qemu} -cpu neoverse-n1 -L {system} -0 "$0" {system}/usr/bin/{python} "$@"
 
 
 def unpack_debian_packages(folder: Path, packages: list[str], architecture: str | None = None) -> None:
-    """Unpack packages into ``folder``. Those of another ``architecture`` come with all that they depend on."""
+    """Download Debian packages with their dependencies, and unpack them into ``folder``.
+
+    ``architecture`` is Debian's name for it, such as ``arm64``. The default is this machine's.
+    """
+    # apt gets its own empty state, so that it needs no root and takes no dependency as installed.
     state = DIRECTORY / "apt"
     for name in ("lists/partial", "archives/partial"):
         (state / name).mkdir(parents=True)
     (state / "status").touch()
 
-    settings = [f"Dir::State::lists={state}/lists", f"Dir::Cache={state}", f"Dir::State::status={state}/status"]
-    settings += [f"Dir::Cache::archives={state}/archives", "Debug::NoLocking=true", "APT::Install-Recommends=false"]
+    settings = [
+        f"Dir::State::lists={state}/lists",
+        f"Dir::Cache={state}",
+        f"Dir::State::status={state}/status",
+        f"Dir::Cache::archives={state}/archives",
+        "Debug::NoLocking=true",
+        "APT::Install-Recommends=false",
+    ]
     if architecture:
         settings += [f"APT::Architecture={architecture}", f"APT::Architectures={architecture}"]
+
     apt = ["apt-get", "-y", *(f"--option={setting}" for setting in settings)]
     run_step("reading Debian's list of packages", *apt, "update")
     run_step(f"fetching {', '.join(packages)}", *apt, "install", "--download-only", *packages)
 
-    unpack = 'for package in "$0"/*.deb; do dpkg-deb -x "$package" "$1" || exit; done'
-    run_step("unpacking them", "sh", "-c", unpack, str(state / "archives"), str(folder))
+    unpack_script = 'for package in "$0"/*.deb; do dpkg-deb -x "$package" "$1" || exit; done'
+    run_step("unpacking them", "sh", "-c", unpack_script, str(state / "archives"), str(folder))
     shutil.rmtree(state)
 
 
 def describe_processor(system: Path) -> None:
     """Write the files from which libraries learn what an Arm processor can do."""
-    numbers = range(os.cpu_count() or 1)
+    cores = range(os.cpu_count() or 1)
     (system / "proc").mkdir()
-    (system / "proc/cpuinfo").write_text("".join(CPU_INFO.format(number=number) for number in numbers))
-    for number in numbers:
-        folder = system / f"sys/devices/system/cpu/cpu{number}/regs/identification"
+    (system / "proc/cpuinfo").write_text("".join(CPU_INFO.format(number=core) for core in cores))
+
+    for core in cores:
+        folder = system / f"sys/devices/system/cpu/cpu{core}/regs/identification"
         folder.mkdir(parents=True)
         (folder / "midr_el1").write_text(CPU_ID)
 
@@ -78,9 +90,11 @@ def write_launcher(system: Path, packages: Path) -> Path:
         "qemu": DIRECTORY / "qemu/usr/bin/qemu-aarch64-static",
         "python": PYTHON,
     }
+    quoted_values = {name: shlex.quote(str(value)) for name, value in values.items()}
+
     launcher = DIRECTORY / "bin" / "python"
     launcher.parent.mkdir()
-    launcher.write_text(LAUNCHER.format_map({name: shlex.quote(str(value)) for name, value in values.items()}))
+    launcher.write_text(LAUNCHER.format_map(quoted_values))
     launcher.chmod(0o755)
     return launcher
 
@@ -93,14 +107,19 @@ def main() -> None:
     shutil.rmtree(DIRECTORY, ignore_errors=True)
     system = DIRECTORY / "system"
     packages = DIRECTORY / "packages"
-    wanted = ["-r", "pyproject.toml", *(f"--extra={extra}" for extra in EXTRAS), "-c", MAIN_LOCK, "-c", TORCH_LOCK]
+
+    extras = [f"--extra={extra}" for extra in EXTRAS]
+    requirements = ["-r", "pyproject.toml", *extras, "-c", MAIN_LOCK, "-c", TORCH_LOCK]
     target = ["--python", sys.executable, "--python-platform", "aarch64-manylinux_2_36", "--target", str(packages)]
+
     try:
         unpack_debian_packages(DIRECTORY / "qemu", ["qemu-user-static"])
         unpack_debian_packages(system, [PYTHON, "libstdc++6", "libgomp1"], "arm64")
         describe_processor(system)
-        run_uv("installing the locked packages for Arm", "pip", "install", *target, *wanted)
-        run_step("checking that torch imports", str(write_launcher(system, packages)), "-c", "import torch")
+        run_uv("installing the locked packages for Arm", "pip", "install", *target, *requirements)
+
+        launcher = write_launcher(system, packages)
+        run_step("checking that torch imports", str(launcher), "-c", "import torch")
     except StepError as error:
         raise SystemExit(f"The set-up failed:\n{error}\nFix this and run it again.") from None
     (DIRECTORY / READY).touch()
