@@ -13,6 +13,7 @@ import statistics
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import NamedTuple
 
 import numpy as np
 
@@ -65,9 +66,12 @@ class Public(Attack):
 
     def poison_update(self, context: AttackContext) -> Vector:
         self.models.append(context.model.copy())
-        steps = np.diff(([self.models[0]] * 10 + self.models)[-11:], axis=0)
 
-        vectors = {
+        # The formulas look back up to ten steps. Copies of the first model make the steps before it zero.
+        padded_models = [self.models[0]] * 10 + self.models
+        steps = np.diff(padded_models[-11:], axis=0)
+
+        vector_by_formula = {
             "noise": context.rng.standard_normal(len(context.model), np.float32),
             "last": steps[-1],
             "difference": steps[-1] - steps[-2],
@@ -78,7 +82,7 @@ class Public(Attack):
             "weights": context.model,
             "signs": -np.sign(steps[-1]),
         }
-        return match_length(vectors[self.formula], context.delta)
+        return match_length(vector_by_formula[self.formula], context.delta)
 
 
 @dataclass
@@ -117,15 +121,19 @@ class NewPart(Attack):
 
     def poison_update(self, context: AttackContext) -> Vector:
         self.models.append(context.model.copy())
-        common_change = context.train(context.model, context.common_examples) - context.model
-        public = [context.model, common_change, *np.diff([self.models[0], *self.models[-5:]], axis=0)]
+
+        # Validators count the last four steps of the chain as public, and the sum of all earlier ones.
+        chain_steps = np.diff([self.models[0], *self.models[-5:]], axis=0)
+        common_update = context.train(context.model, context.common_examples) - context.model
+        public_directions = [context.model, common_update, *chain_steps]
 
         update = context.delta
         if self.common:
-            update = self.common * (context.train(context.model, context.common_examples, steps=24) - context.model)
+            longer_update = context.train(context.model, context.common_examples, steps=24) - context.model
+            update = self.common * longer_update
 
         sketcher = Sketcher([len(update)], seed=0)  # exact, because the model is small
-        new_part = remove_span(sketcher.sketch(update), [sketcher.sketch(vector) for vector in public])
+        new_part = remove_span(sketcher.sketch(update), [sketcher.sketch(vector) for vector in public_directions])
         return match_length(sketcher.expand(new_part), context.delta)
 
 
@@ -139,9 +147,16 @@ class OnOff(Attack):
         return context.delta if context.round % self.period else -context.delta
 
 
-def measure(options: argparse.Namespace, attack: str, partition: str, seed: int) -> tuple[float, float]:
-    """Return the rewards of a trainer with this attack and of the poorest honest one, divided by the honest mean."""
-    folder = {} if options.data_dir is None else {"data_dir": str(options.data_dir)}
+class Rewards(NamedTuple):
+    """Two rewards of a run, as multiples of the honest trainers' mean reward."""
+
+    cheat: float
+    poorest_honest: float
+
+
+def measure(options: argparse.Namespace, attack: str, partition: str, seed: int) -> Rewards:
+    """Run a chain in which trainer 0 follows ``attack``, and return the rewards."""
+    data_options = {} if options.data_dir is None else {"data_dir": str(options.data_dir)}
     result = run(
         task="fashion-mnist:small",
         attack=f"{attack}@[0]",
@@ -154,21 +169,34 @@ def measure(options: argparse.Namespace, attack: str, partition: str, seed: int)
         seed=seed,
         workers=1,
         encryption=False,
-        **folder,
+        **data_options,
     )
 
     rewards = {row["trainer"]: row["contribution"] for row in result.contribution}
-    own_reward = rewards.pop(0)
-    mean_reward = statistics.fmean(rewards.values())
-    return own_reward / mean_reward, min(rewards.values()) / mean_reward
+    cheat_reward = rewards.pop(0)
+    honest_mean = statistics.fmean(rewards.values())
+    return Rewards(cheat=cheat_reward / honest_mean, poorest_honest=min(rewards.values()) / honest_mean)
 
 
 def show_ratios(ratios: Iterable[float]) -> str:
     return ", ".join(f"{ratio:.2f}" for ratio in ratios)
 
 
+def print_strategies(options: argparse.Namespace, partition: str) -> None:
+    """Print one line for each strategy under this partition, with one number for each seed."""
+    cheat_rewards = {}
+    for name in dict.fromkeys(["honest", *options.only]):  # "honest" is first, because others are compared with it
+        results = [measure(options, STRATEGIES[name], partition, seed) for seed in options.seeds]
+        cheat_rewards[name] = np.array([rewards.cheat for rewards in results])
+
+        remarks = f"the poorest honest trainer: {show_ratios(rewards.poorest_honest for rewards in results)}"
+        if name.startswith("times-"):
+            remarks += f"; divided by the row honest: {show_ratios(cheat_rewards[name] / cheat_rewards['honest'])}"
+        print(f"{partition}, {name}: {show_ratios(cheat_rewards[name])} ({remarks})", flush=True)
+
+
 def main() -> None:
-    """Print one line for each way to divide the data and each strategy, with one number for each seed."""
+    """Print the rewards of each strategy under each partition of the data."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", nargs="+", choices=STRATEGIES, default=list(STRATEGIES), help="the strategies")
     parser.add_argument("--partitions", nargs="+", default=["iid", "dirichlet:0.5"])
@@ -180,15 +208,7 @@ def main() -> None:
     logging.disable(logging.WARNING)  # most of these runs end with a notice about the cheat
     print(describe_machine(), flush=True)
     for partition in options.partitions:
-        rewards = {}
-        for name in dict.fromkeys(["honest", *options.only]):
-            results = np.array([measure(options, STRATEGIES[name], partition, seed) for seed in options.seeds])
-            rewards[name], poorest = results.T
-
-            remarks = f"the poorest honest trainer: {show_ratios(poorest)}"
-            if name.startswith("times-"):
-                remarks += f"; divided by the row honest: {show_ratios(rewards[name] / rewards['honest'])}"
-            print(f"{partition}, {name}: {show_ratios(rewards[name])} ({remarks})", flush=True)
+        print_strategies(options, partition)
 
 
 if __name__ == "__main__":

@@ -28,18 +28,20 @@ ROWS = 2**17
 WORDS = 3000
 TOKENS = 512
 CONTEXT = 16
+SUCCESSOR_PROBABILITIES = (0.8, 0.15, 0.05)
+"""In a generated sequence, each token is followed by one of its own three successors, with these probabilities."""
 
 
 def load_texts(_: DataSource) -> Splits:
     """Generate texts of eight words with Zipf's frequencies. Each word is hashed to a row, and votes for a class."""
     rng = np.random.default_rng(7)
-    rows = rng.choice(ROWS, WORDS, replace=False)
-    votes = rng.standard_normal((WORDS, 4))
-    frequencies = 1 / (np.arange(WORDS) + 50)
+    word_rows = rng.choice(ROWS, WORDS, replace=False)
+    class_votes = rng.standard_normal((WORDS, 4))  # (words, classes)
+    frequencies = 1 / (np.arange(WORDS) + 50)  # the offset keeps the commonest words from dominating
 
     texts = rng.choice(WORDS, (18_000, 8), p=frequencies / frequencies.sum())
-    examples = Examples(rows[texts], votes[texts].sum(axis=1).argmax(axis=1))
-    return flobc.split_three_ways(examples, validation=1000, test=10_000)
+    labels = class_votes[texts].sum(axis=1).argmax(axis=1)
+    return flobc.split_three_ways(Examples(word_rows[texts], labels), validation=1000, test=10_000)
 
 
 def build_table() -> nn.Module:
@@ -59,11 +61,18 @@ class HashedFeatures(nn.Linear):
 def load_sequences(_: DataSource) -> Splits:
     """Generate sequences in which each token has a few likely successors. The label is the next token."""
     rng = np.random.default_rng(7)
-    successors = rng.integers(TOKENS, size=(TOKENS, 3))
-    tokens = [rng.integers(TOKENS, size=12_500)]
+    num_sequences = 12_500
+    num_successors = len(SUCCESSOR_PROBABILITIES)
+    successors = rng.integers(TOKENS, size=(TOKENS, num_successors))
+
+    # All sequences grow together: a column has their tokens at one position.
+    columns = [rng.integers(TOKENS, size=num_sequences)]
     for _position in range(CONTEXT):
-        tokens.append(successors[tokens[-1], rng.choice(3, len(tokens[-1]), p=(0.8, 0.15, 0.05))])
-    return flobc.split_three_ways(Examples(np.stack(tokens[:-1], axis=1), tokens[-1]), validation=500, test=4000)
+        choices = rng.choice(num_successors, num_sequences, p=SUCCESSOR_PROBABILITIES)
+        columns.append(successors[columns[-1], choices])
+
+    examples = Examples(np.stack(columns[:-1], axis=1), columns[-1])
+    return flobc.split_three_ways(examples, validation=500, test=4000)
 
 
 class SmallGpt(nn.Module):
@@ -74,7 +83,15 @@ class SmallGpt(nn.Module):
         self.tokens = nn.Embedding(TOKENS, width)
         self.positions = nn.Parameter(torch.zeros(CONTEXT, width))
         self.layers = nn.ModuleList(
-            nn.TransformerEncoderLayer(width, 4, 4 * width, 0.0, "gelu", batch_first=True, norm_first=True)
+            nn.TransformerEncoderLayer(
+                width,
+                nhead=4,
+                dim_feedforward=4 * width,
+                dropout=0.0,
+                activation="gelu",
+                batch_first=True,
+                norm_first=True,
+            )
             for _ in range(2)
         )
         self.norm = nn.LayerNorm(width)
@@ -120,12 +137,13 @@ def describe(name: str, codec: str, partition: str, seeds: list[int]) -> str:
     accuracies = [100 * result.test_accuracy for result in results]
     traffic = compute_traffic(results[0].prepared.genesis, validators=1)
 
-    each = ", ".join(f"{accuracy:.1f}" for accuracy in accuracies)
+    by_seed = ", ".join(f"{accuracy:.1f}" for accuracy in accuracies)
     size = f"{traffic.sent_bytes / 1000:,.0f} kB"
-    return f"{name:<13} {codec:<6} {traffic.codec:<7} {size:>9}  {statistics.mean(accuracies):.1f} % ({each})"
+    return f"{name:<13} {codec:<6} {traffic.codec:<7} {size:>9}  {statistics.mean(accuracies):.1f} % ({by_seed})"
 
 
 def main() -> None:
+    """Print one line for each model and codec."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--models", nargs="+", choices=MODELS, default=list(MODELS))
     parser.add_argument("--codecs", nargs="+", default=["int16", "auto"])

@@ -46,6 +46,8 @@ SEARCHES = {"fine-tuning": (FINE_TUNING, "34%", "25%"), "liar": (FEW_CLASSES, "3
 """Each chain, with its shares of attackers and of lying validators."""
 
 HONEST_ROUNDS = 300
+HONEST_VALIDATORS = (1, 2, 4, 4)
+"""Each honest chain runs with each of these numbers of validators. The repeated 4 gets a second seed."""
 SGD = {"optimizer": "sgd", "learning_rate": 0.2, "steps": 4}
 SMALL_SHARDS = {"run": {"task": "digits:mlp", "trainers": 10}, "attacks": {"trainers": ["absent@[4,5,6,7,8,9]"]}}
 LARGE_SHARDS = {"run": {"task": "fashion-mnist:small", "trainers": 4}, "training": {"steps": 8, "batch_size": 32}}
@@ -110,7 +112,7 @@ def count_notices() -> None:
 
 
 def list_accused(result: RunResult) -> set[bytes]:
-    """Return the trainers that a notice named after any block of a run."""
+    """Return the keys of the trainers that a notice has named at any point of a run."""
     watch = NoticeWatch(result.prepared.genesis.params)
     accused: set[bytes] = set()
     for block in result.blocks:
@@ -131,9 +133,10 @@ def compute_smallest_share(result: RunResult) -> float:
 
 
 def run_honest_chains() -> None:
-    """Print for long runs without an attacker whether a trainer was ever accused, or lost its share."""
-    combinations = itertools.product((1, 2, 4, 4), HONEST_CHAINS.items())
-    for seed, (validators, (name, chain)) in zip(NOTICE_SEEDS, combinations, strict=True):
+    """Run long chains without an attacker, and print whether a trainer was ever accused or lost its share."""
+    combinations = itertools.product(HONEST_VALIDATORS, HONEST_CHAINS)
+    for seed, (validators, name) in zip(NOTICE_SEEDS, combinations, strict=True):
+        chain = HONEST_CHAINS[name]
         run = chain["run"] | {"validators": validators, "rounds": HONEST_ROUNDS, "seed": seed, "encryption": False}
         simulation = read_simulation(name, json.dumps(chain | {"run": run}))
         result, _ = run_trial(simulation, get_task(simulation.settings.task), tests_from=HONEST_ROUNDS)

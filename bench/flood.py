@@ -54,8 +54,11 @@ FLOODS_PER_BASELINE = 12
 """The time without a flood is measured again after this many floods, because a machine's speed drifts."""
 LARGE_BYTES = 50_000
 """The size of long records. Several of them fit into one flood."""
+NEAR_HEIGHTS = 20
+"""Records about the next rounds are spread over this many heights, from the chain's present one on."""
 FAR_HEIGHT = 10**9
 """Seals name heights from here on. At a real height, they would convict the validator whose key signs them."""
+WAIT_LIMIT_S = 120
 STRANGER = Identity.from_seed(bytes(range(32)))
 ZEROS = bytes(32)
 
@@ -67,6 +70,11 @@ class Flood(NamedTuple):
     records: str
     sender: str
     build: Callable[[int, int], bytes]
+
+    @property
+    def label(self) -> str:
+        """The text in which ``--only`` searches."""
+        return f"{self.topic} {self.records} {self.sender}"
 
 
 class Forger:
@@ -82,11 +90,15 @@ class Forger:
         """Yield each kind of record from each kind of sender, and then the records that are the slowest to read."""
         for topic, kind in itertools.product(get_args(TopicName), get_args(Record)):
             member = self._trainer if kind in (messages.UpdateHeader, messages.Presence) else self._validator
-            signers = {"stranger": (STRANGER, STRANGER), "member": (member, member)}
+            builders = {
+                "stranger": partial(self._build_record, kind, STRANGER.public_key, STRANGER),
+                "member": partial(self._build_record, kind, member.public_key, member),
+            }
             if topic in SENDING_RULES[kind].topics:  # on the other topic, no node looks at the signature
-                signers["forged"] = (member, STRANGER)
-            for sender, (named, signer) in signers.items():
-                yield Flood(topic, kind.__name__, sender, partial(self._build_record, kind, named.public_key, signer))
+                builders["forged"] = partial(self._build_record, kind, member.public_key, STRANGER)
+
+            for sender, build in builders.items():
+                yield Flood(topic, kind.__name__, sender, build)
 
         for topic in get_args(TopicName):
             yield Flood(topic, "one byte each", "stranger", lambda _number, _height: b"\x01")
@@ -95,19 +107,26 @@ class Forger:
         yield Flood("log", "batches of false headers", "member", self._build_false_headers)
 
     def _build_record(self, kind: type[Record], key: bytes, signer: Identity, number: int, height: int) -> bytes:
-        if kind is messages.Evidence:  # two seals that do not conflict
-            seals = [self._build_record(messages.Seal, key, signer, 2 * number + item, height) for item in (0, 1)]
-            return encode_record(build_evidence(*seals))
+        """Return an encoded record that names ``key`` as its sender. If its kind has a signature, ``signer`` signs."""
+        if kind is messages.Evidence:  # two seals for different heights, which do not conflict
+            first_seal = self._build_record(messages.Seal, key, signer, 2 * number, height)
+            second_seal = self._build_record(messages.Seal, key, signer, 2 * number + 1, height)
+            return encode_record(build_evidence(first_seal, second_seal))
 
         message = self._build_message(kind, key, number, height)
         return encode_record(sign(message, signer) if isinstance(message, Signed) else message)
 
     def _build_message(self, kind: type[Record], key: bytes, number: int, height: int) -> Record:
-        """Return an unsigned message that gets as far as it can without changing what the rounds do."""
+        """Return an unsigned message that passes as many checks as it can without changing what the rounds do."""
+        if kind is messages.UpdateHeader:
+            return self._build_header(key, FAR_HEIGHT + number)
+
         chain = self._chain
         unique = number.to_bytes(32, "big")
-        soon = height + number % 20
+        soon = height + number % NEAR_HEIGHTS
         ballot = messages.Ballot(unique, (), b"")
+
+        # The fields of each kind. They are built only on demand, because some are slow to build.
         arguments: dict[type[Record], Callable[[], tuple[object, ...]]] = {
             messages.VoteBatch: lambda: (chain, key, None, (), (ballot,)),
             messages.Timeout: lambda: (chain, key, soon, 1000 + number),
@@ -129,8 +148,6 @@ class Forger:
             messages.ReconfigurationProof: lambda: (FAR_HEIGHT + number, b"", self._forge_seals(key, unique)),
             messages.UpdateChunk: lambda: (unique, 0, (), b""),
         }
-        if kind is messages.UpdateHeader:
-            return self._build_header(key, FAR_HEIGHT + number)
         return kind(*arguments[kind]())
 
     def _forge_seals(self, key: bytes, unique: bytes) -> bytes:
@@ -165,22 +182,34 @@ class Forger:
         return encode_record(sign(batch, self._validator))
 
     def _build_false_headers(self, _number: int, height: int) -> bytes:
-        bases = (height + place % 20 for place in range(MAX_LIST_LENGTH))
-        headers = tuple(sign(self._build_header(self._trainer.public_key, base), STRANGER) for base in bases)
+        """Return a validator's batch of votes on as many headers as a list may hold, all with forged signatures."""
+        base_heights = (height + index % NEAR_HEIGHTS for index in range(MAX_LIST_LENGTH))
+        headers = tuple(sign(self._build_header(self._trainer.public_key, base), STRANGER) for base in base_heights)
+
         votes = [messages.Vote(header.update_id, 0, messages.Fault.NONE, 0) for header in headers]
-        batch = messages.VoteBatch(
-            self._chain, self._validator.public_key, None, headers, pack_votes({}, headers, votes)
-        )
+        ballots = pack_votes({}, headers, votes)
+        batch = messages.VoteBatch(self._chain, self._validator.public_key, None, headers, ballots)
         return encode_record(sign(batch, self._validator))
 
 
 def build_batches(records: Iterable[bytes], bytes_per_s: int, duration_s: float) -> list[bytes]:
-    """Return Kafka's batches for a flood of this rate and duration. A client library would need much CPU time."""
+    """Pack records into Kafka's batches for a flood of this rate and duration, one batch for each request.
+
+    They are built in advance, because a client library would use much CPU time during the flood.
+    """
     batches = []
-    remaining = iter(records)
+    remaining_records = iter(records)
     while sum(map(len, batches)) < bytes_per_s * duration_s:
-        builder = DefaultRecordBatchBuilder(2, 0, False, -1, -1, -1, batch_size=1_000_000)
-        for offset, record in enumerate(remaining):
+        builder = DefaultRecordBatchBuilder(
+            magic=2,  # the version of the batch format
+            compression_type=0,
+            is_transactional=False,
+            producer_id=-1,
+            producer_epoch=-1,
+            base_sequence=-1,
+            batch_size=1_000_000,
+        )
+        for offset, record in enumerate(remaining_records):
             builder.append(offset, timestamp=None, key=None, value=record, headers=[])
             if builder.size() + FRAME_BYTES >= bytes_per_s / REQUESTS_PER_S:
                 break
@@ -193,12 +222,16 @@ def produce(connection: socket.socket, topic: str, batch: bytes) -> None:
     name = struct.pack(">h", len(topic)) + topic.encode()
     header = struct.pack(">hhih", 0, 3, 0, -1)  # the request's type and version, its number, and no client id
     options = struct.pack(">hhi", -1, 1, 10_000)  # no transaction, acks=1, and the timeout in ms
-    request = header + options + struct.pack(">i", 1) + name + struct.pack(">iii", 1, 0, len(batch)) + batch
+    partitions = struct.pack(">iii", 1, 0, len(batch)) + batch  # a list of one partition: its index and its records
+    topics = struct.pack(">i", 1) + name + partitions  # a list of one topic
+    request = header + options + topics
     connection.sendall(struct.pack(">i", len(request)) + request)
 
     (size,) = struct.unpack(">i", connection.recv(4, socket.MSG_WAITALL))
     answer = connection.recv(size, socket.MSG_WAITALL)
-    (error,) = struct.unpack_from(">h", answer, 16 + len(name))
+
+    # The error code follows the name and four int32: the request's number, two lengths of lists, and the partition.
+    (error,) = struct.unpack_from(">h", answer, len(name) + 4 * 4)
     if error:
         raise SystemExit(f"Kafka refused a batch with the error code {error}.")
 
@@ -223,8 +256,8 @@ class System:
                 self.height = block.height
 
     def wait_for(self, height: int) -> None:
-        """Wait for a block. So the nodes have also read what was written to the log before."""
-        deadline_s = time.monotonic() + 120
+        """Wait for the block at this height. By then, the nodes have also read all earlier records of the log."""
+        deadline_s = time.monotonic() + WAIT_LIMIT_S
         while self.height < height:
             if time.monotonic() > deadline_s:
                 raise SystemExit(f"The chain stands still at block {self.height}.")
@@ -243,20 +276,26 @@ class System:
         return names.log if topic == "log" else names.updates
 
     def time_rounds(self, duration_s: float, topic: TopicName = "log", batches: Iterable[bytes] = ()) -> float:
-        """Write batches evenly for this time. Return the median time of the rounds that began meanwhile."""
+        """Spread the batches evenly over ``duration_s``, and return the median time of the rounds that begin in it."""
         batches = list(batches)
-        self.wait_for(self.height + 1)
-        first = len(self._block_times_s) - 1
+        self.wait_for(self.height + 1)  # the measurement starts with a new round
+        first_index = len(self._block_times_s) - 1
         start_s = time.monotonic()
 
         for number, batch in enumerate(batches):
-            time.sleep(max(0.0, start_s + duration_s * number / len(batches) - time.monotonic()))
+            due_s = start_s + duration_s * number / len(batches)
+            time.sleep(max(0.0, due_s - time.monotonic()))
             produce(self._connection, self._get_name(topic), batch)
         time.sleep(max(0.0, start_s + duration_s - time.monotonic()))
 
         self.wait_for(self.height + 1)
-        times_s = self._block_times_s[first:]
+        times_s = self._block_times_s[first_index:]
         return statistics.median(later - earlier for earlier, later in itertools.pairwise(times_s))
+
+
+def copy_record(records: list[bytes], number: int, _height: int) -> bytes:
+    """Return the record with this number from an endless repetition of ``records``."""
+    return records[number % len(records)]
 
 
 def list_floods(root: Path, system: System) -> list[Flood]:
@@ -266,17 +305,17 @@ def list_floods(root: Path, system: System) -> list[Flood]:
     floods = list(Forger(system.genesis, validator, trainer).list_floods())
 
     for topic in get_args(TopicName):
-        real = system.read_records(topic)
-        floods.append(Flood(topic, "copies", "stranger", lambda number, _, real=real: real[number % len(real)]))
+        real_records = system.read_records(topic)
+        floods.append(Flood(topic, "copies", "stranger", partial(copy_record, real_records)))
     return floods
 
 
 def measure(root: Path, options: argparse.Namespace) -> float:
-    """Print a row for each flood, and return the largest ratio."""
+    """Print a row for each flood, and return the largest factor by which a flood has lengthened the rounds."""
     system = System(root)
     system.wait_for(WARM_UP_ROUNDS)
     quota = options.quota or compute_write_quota(system.genesis)
-    floods = [flood for flood in list_floods(root, system) if options.only in " ".join(flood[:3])]
+    floods = [flood for flood in list_floods(root, system) if options.only in flood.label]
 
     print(f"Each flood writes {quota:,} bytes per second for {options.seconds} s.\n")
     print(f"{'topic':8} {'records':25} {'sender':9} {'round':>9} {'no flood':>9} {'ratio':>6}")
@@ -288,6 +327,7 @@ def measure(root: Path, options: argparse.Namespace) -> float:
         records = (flood.build(number, system.height) for number in itertools.count())
         round_s = system.time_rounds(options.seconds, flood.topic, build_batches(records, quota, options.seconds))
         ratios.append(round_s / baseline_s)
+
         row = f"{flood.topic:8} {flood.records:25} {flood.sender:9}"
         print(f"{row} {round_s * 1000:6.0f} ms {baseline_s * 1000:6.0f} ms {ratios[-1]:6.2f}", flush=True)
 

@@ -32,6 +32,7 @@ def parse_options() -> argparse.Namespace:
 
 
 def copy_checkout(copy: Path) -> None:
+    """Copy all files of the checkout that git does not ignore into the folder ``copy``."""
     command = ["git", "ls-files", "--cached", "--others", "--exclude-standard"]
     for name in subprocess.check_output(command, cwd=ROOT, text=True).splitlines():
         if (ROOT / name).is_file():
@@ -40,6 +41,7 @@ def copy_checkout(copy: Path) -> None:
 
 
 def main() -> None:
+    """Draw the mutants in cosmic-ray's own environment, and try them in the project's."""
     options = parse_options()
     try:
         python = ensure_environment(ENVIRONMENT.with_name("mutation"), Path(__file__).with_name("requirements.txt"))
@@ -54,9 +56,10 @@ def main() -> None:
         mutants = subprocess.check_output(draw, cwd=folder, env=environment)
 
         # The tests need the project's packages, so they take only coverage.py from the other environment.
-        packages = next(python.parents[1].glob("lib/*/site-packages"))
-        run = [sys.executable, "-m", "bench.mutation.trials", packages, str(options.seconds), *options.tests]
-        raise SystemExit(subprocess.run(run, input=mutants, cwd=folder, env=environment, check=False).returncode)
+        coverage_folder = next(python.parents[1].glob("lib/*/site-packages"))
+        trials = [sys.executable, "-m", "bench.mutation.trials", coverage_folder, str(options.seconds), *options.tests]
+        process = subprocess.run(trials, input=mutants, cwd=folder, env=environment, check=False)
+        raise SystemExit(process.returncode)
 
 
 if __name__ == "__main__":

@@ -44,18 +44,23 @@ def list_annotations(source: str) -> list[ast.expr]:
 
 
 def find_mutations(path: Path, operators: list[Operator]) -> Iterator[Mutation]:
+    """Yield each change that the operators can make in a file, except in its type annotations."""
     source = path.read_text(encoding="utf-8")
-    spans = [((one.lineno, one.col_offset), (one.end_lineno, one.end_col_offset)) for one in list_annotations(source)]
+    annotation_spans = [
+        ((node.lineno, node.col_offset), (node.end_lineno, node.end_col_offset)) for node in list_annotations(source)
+    ]
+
     trees = get_ast(source).children
     statements = [tree.get_code() for tree in trees]
 
     for index, tree in enumerate(trees):
         nodes = list(ast_nodes(tree))
         for operator in operators:
-            starts = [start for node in nodes for start, _ in operator.mutation_positions(node)]
-            for occurrence, start in enumerate(starts):
-                if not any(first <= start < end for first, end in spans):
-                    yield Mutation(path, start[0], statements, index, operator, occurrence)
+            positions = [start for node in nodes for start, _ in operator.mutation_positions(node)]
+            for occurrence, (line, column) in enumerate(positions):
+                is_in_annotation = any(start <= (line, column) < end for start, end in annotation_spans)
+                if not is_in_annotation:
+                    yield Mutation(path, line, statements, index, operator, occurrence)
 
 
 def is_python(source: str) -> bool:
@@ -68,8 +73,11 @@ def is_python(source: str) -> bool:
 
 
 def main(seed: int, count: int, *only: int) -> None:
-    # The operators with arguments change variables that their user names.
-    operators = [kind() for kind in map(get_operator, sorted(operator_names())) if not kind.arguments()]
+    """Draw ``count`` mutants with valid syntax, and print them. If ``only`` has numbers, print just these mutants."""
+    # Operators with arguments are left out, because they must be told which variables to change.
+    operator_classes = map(get_operator, sorted(operator_names()))
+    operators = [operator_class() for operator_class in operator_classes if not operator_class.arguments()]
+
     paths = [path for package in PACKAGES for path in sorted(Path(package).glob("*.py"))]
     mutations = [mutation for path in paths for mutation in find_mutations(path, operators)]
     random.Random(seed).shuffle(mutations)

@@ -31,7 +31,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 from types import CodeType, FunctionType
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 from hypothesis import HealthCheck, Phase, settings
@@ -43,7 +43,11 @@ STORED_BYTES = "tests/unit/protocol/test_encoding_vectors.py"
 PYTEST_OPTIONS = ("--hypothesis-profile=mutation", "--tb=no", "--assert=plain", "-p", "no:cacheprovider")
 MAX_MEMORY_BYTES = 8 << 30
 """A mutant can turn a product into a power, and must not fill the machine's memory."""
+IMPORT_LIMIT_S = 60
+"""The CPU time for importing and collecting the tests, because a mutant can loop endlessly while it is imported."""
 LIMIT_REACHED = "the limit of time or memory"
+SURVIVED = ""
+"""Stands in for the killer of a mutant that nothing has killed."""
 OUTPUT = os.fdopen(os.dup(sys.stdout.fileno()), "w", buffering=1)
 """Standard output, which pytest does not capture."""
 
@@ -84,6 +88,13 @@ class RecordedTest:
     lines: dict[str, set[int]] = field(default_factory=dict)
 
 
+class Recording(NamedTuple):
+    """The result of the run without a mutant: the tests that pass, and the modules that were imported by its end."""
+
+    tests: list[RecordedTest]
+    modules: list[str]
+
+
 class Session:
     """A pytest plug-in that collects the tests, and then calls ``work`` instead of running them."""
 
@@ -103,16 +114,17 @@ class Session:
         self.outcomes.add(report.outcome)
 
     def run(self, names: Sequence[str]) -> Iterator[bool]:
-        """Run one test for each step of the iteration, and yield whether it has passed."""
-        for name, following in zip(names, [*names[1:], None], strict=False):
+        """Yield whether each test passes. A test runs only when its outcome is requested."""
+        # pytest needs to know the next test, so that it keeps the fixtures that both share.
+        for name, next_name in zip(names, [*names[1:], None], strict=False):
             item = self.items[name]
             self.outcomes.clear()
-            item.config.hook.pytest_runtest_protocol(item=item, nextitem=self.items.get(following))
+            item.config.hook.pytest_runtest_protocol(item=item, nextitem=self.items.get(next_name))
             yield self.outcomes == {"passed"}
 
 
 def run_session(paths: Sequence[str], work: Callable[[Session], Any]) -> Any:
-    """Return the result of ``work``, or None if the tests cannot be imported."""
+    """Collect the tests in ``paths``, and return the result of ``work``, or None if they cannot be imported."""
     session = Session(work)
     with open(os.devnull, "w") as sink, contextlib.redirect_stdout(sink), contextlib.redirect_stderr(sink):
         pytest.main([*PYTEST_OPTIONS, *paths], plugins=[session])
@@ -138,8 +150,8 @@ def call_in_fork(function: Callable[..., Any], *arguments: Any) -> Any:
     return LIMIT_REACHED if os.WIFSIGNALED(status) else pickle.loads(answer)
 
 
-def record_tests(session: Session) -> tuple[list[RecordedTest], list[str]]:
-    """Return the tests that pass, and the modules that are imported after all tests have run."""
+def record_tests(session: Session) -> Recording:
+    """Run all tests without a mutant, and record the CPU time and the executed lines of those that pass."""
     import coverage  # noqa: PLC0415  `main` adds its folder to the search path
 
     tracer = coverage.Coverage(data_file=None, include=[f"{package}/*" for package in PACKAGES])
@@ -161,15 +173,18 @@ def record_tests(session: Session) -> tuple[list[RecordedTest], list[str]]:
         for line, contexts in data.contexts_by_lineno(path).items():
             for name in tests.keys() & contexts:
                 tests[name].lines.setdefault(relative_path, set()).add(line)
-    return list(tests.values()), list(sys.modules)
+    return Recording(list(tests.values()), list(sys.modules))
 
 
 def select_tests(mutant: Mutant, tests: list[RecordedTest]) -> list[RecordedTest]:
-    """Return the tests that can notice the mutant. Cheap ones come first, and those that take an unusual path."""
+    """Return the tests that can notice the mutant, in the order in which to try them."""
     if mutant.is_in_function:
+        # The coverage data may have only the first line of a statement that spans several.
         lines = {mutant.line, mutant.statements[-1].lineno}
         tests = [test for test in tests if lines & test.lines.get(mutant.path, set())]
 
+    # Cheap tests come first. Of those that execute the same lines of the file, the n-th counts as n times as costly,
+    # because it is less likely to notice anything new.
     num_alike: Counter[frozenset[int]] = Counter()
     ranks = {}
     for test in sorted(tests, key=lambda test: test.cpu_s):
@@ -180,9 +195,10 @@ def select_tests(mutant: Mutant, tests: list[RecordedTest]) -> list[RecordedTest
 
 
 def find_killer(session: Session, tests: list[RecordedTest], limit_s: float) -> str:
-    """Return the name of the first test that fails, or an empty string if none does within ``limit_s`` of CPU time."""
+    """Return the name of the first test that fails, or ``SURVIVED`` if none does within ``limit_s`` of CPU time."""
     resource.setrlimit(resource.RLIMIT_DATA, (MAX_MEMORY_BYTES, MAX_MEMORY_BYTES))
     end_s = time.process_time() + limit_s
+
     outcomes = session.run([test.name for test in tests])
     for test in tests:
         # The signal ends an endless loop. The margin covers fixtures that another test had built during the recording.
@@ -191,27 +207,38 @@ def find_killer(session: Session, tests: list[RecordedTest], limit_s: float) -> 
             return test.name
         if time.process_time() > end_s:
             break
-    return ""
+    return SURVIVED
 
 
 def replace_code(functions: list[FunctionType], code: CodeType) -> None:
-    """Give each function its counterpart among the definitions in ``code``."""
-    for definition in code.co_consts:
-        if isinstance(definition, CodeType):
-            replace_code(functions, definition)
+    """Replace each function's code with the definition in ``code`` that has the same name and first line."""
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):  # a nested function or class
+            replace_code(functions, constant)
+
     for function in functions:
-        if (function.__code__.co_qualname, function.__code__.co_firstlineno) == (code.co_qualname, code.co_firstlineno):
+        old_code = function.__code__
+        if old_code.co_qualname == code.co_qualname and old_code.co_firstlineno == code.co_firstlineno:
             function.__code__ = code
 
 
-def try_in_functions(mutants: list[Mutant], tests: list[RecordedTest], limit_s: float, session: Session) -> list[str]:
-    """Try the mutants that lie inside functions, and return what has killed each."""
-    gc.unfreeze()
+def find_functions() -> dict[str, list[FunctionType]]:
+    """Return all functions that exist in this process, by the path of their file."""
+    gc.unfreeze()  # ``get_objects`` leaves out frozen objects
     functions: dict[str, list[FunctionType]] = {}
     for candidate in gc.get_objects():
         if type(candidate) is FunctionType:
             functions.setdefault(candidate.__code__.co_filename, []).append(candidate)
     gc.freeze()
+    return functions
+
+
+def try_in_functions(mutants: list[Mutant], tests: list[RecordedTest], limit_s: float, session: Session) -> list[str]:
+    """Try the mutants that lie inside functions, and return what has killed each."""
+    functions = find_functions()
+
+    def passes_alone(name: str) -> bool:
+        return next(session.run([name]))
 
     def try_mutant(mutant: Mutant, selected: list[RecordedTest]) -> str:
         path = os.path.abspath(mutant.path)
@@ -219,12 +246,14 @@ def try_in_functions(mutants: list[Mutant], tests: list[RecordedTest], limit_s: 
         return find_killer(session, selected, limit_s)
 
     killers = []
-    sound_killers = {"", LIMIT_REACHED}
+    trusted_killers = {SURVIVED, LIMIT_REACHED}
     for mutant in mutants:
         selected = select_tests(mutant, tests)
-        while (killer := call_in_fork(try_mutant, mutant, selected)) not in sound_killers:
-            if call_in_fork(lambda name: next(session.run([name])), killer) is True:
-                sound_killers.add(killer)
+
+        # A test that also fails alone without the mutant proves nothing, so the trial is repeated without it.
+        while (killer := call_in_fork(try_mutant, mutant, selected)) not in trusted_killers:
+            if call_in_fork(passes_alone, killer) is True:  # ``LIMIT_REACHED`` is no pass
+                trusted_killers.add(killer)
                 break
             selected = [test for test in selected if test.name != killer]
 
@@ -239,11 +268,11 @@ def try_in_file(mutant: Mutant, tests: list[RecordedTest], limit_s: float) -> st
     paths = sorted({test.name.partition("::")[0] for test in selected})
 
     def work(session: Session) -> str:
-        # A constant can be part of a test's name.
+        # A mutated constant can be part of a test's name, so some recorded tests may not exist now.
         return find_killer(session, [test for test in selected if test.name in session.items], limit_s)
 
     def import_and_test() -> str | None:
-        signal.setitimer(signal.ITIMER_PROF, 60)
+        signal.setitimer(signal.ITIMER_PROF, IMPORT_LIMIT_S)
         return run_session(paths, work)
 
     original = mutant.original
@@ -251,7 +280,8 @@ def try_in_file(mutant: Mutant, tests: list[RecordedTest], limit_s: float) -> st
     killer = call_in_fork(import_and_test)
     write_module(mutant.path, original)
 
-    killer = "the import of the code" if killer is None else killer
+    if killer is None:
+        killer = "the import of the code"
     report(mutant, killer, len(selected))
     return killer
 
@@ -276,11 +306,8 @@ def import_modules(names: list[str]) -> None:
             importlib.import_module(name)
 
 
-def main(folder_of_coverage: str, seconds: str, *paths: str) -> None:
-    sys.path.append(folder_of_coverage)
-    mutants = [Mutant(**fields) for fields in json.load(sys.stdin)]
-    limit_s = float(seconds)
-    # As many examples as in `make test`, but always the same ones, and a failure is not shrunk.
+def register_hypothesis_profile() -> None:
+    """Let hypothesis try as many examples as in ``make test``, but always the same ones, and shrink no failure."""
     settings.register_profile(
         "mutation",
         max_examples=12,
@@ -289,6 +316,14 @@ def main(folder_of_coverage: str, seconds: str, *paths: str) -> None:
         phases=(Phase.explicit, Phase.generate),
         suppress_health_check=list(HealthCheck),
     )
+
+
+def main(folder_of_coverage: str, seconds: str, *paths: str) -> None:
+    """Record the tests in ``paths``, try each mutant for at most about ``seconds``, and count the survivors."""
+    sys.path.append(folder_of_coverage)
+    mutants = [Mutant(**fields) for fields in json.load(sys.stdin)]
+    limit_s = float(seconds)
+    register_hypothesis_profile()
 
     recording = call_in_fork(run_session, paths, record_tests)
     if recording is None:
@@ -300,11 +335,14 @@ def main(folder_of_coverage: str, seconds: str, *paths: str) -> None:
         import_modules([name for name in modules if name.startswith("flobc")])
         return try_in_functions([mutant for mutant in mutants if mutant.is_in_function], tests, limit_s, session)
 
+    # All forks share the libraries. The project's own code is not imported here, because a fork must import a mutated
+    # file anew.
     import_modules([name for name in modules if not name.startswith(("flobc", "tests", "examples"))])
     gc.freeze()
+
     killers = call_in_fork(run_session, paths, work)
     killers += [try_in_file(mutant, tests, limit_s) for mutant in mutants if not mutant.is_in_function]
-    print(f"Of {len(mutants)} mutants, {killers.count('')} have survived.", file=OUTPUT)
+    print(f"Of {len(mutants)} mutants, {killers.count(SURVIVED)} have survived.", file=OUTPUT)
 
 
 if __name__ == "__main__":

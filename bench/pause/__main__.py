@@ -34,45 +34,56 @@ Pass = dict[str, Results]
 
 
 def run_pass(names: Sequence[str], setups: dict[str, Setup], peer_python: Path | None) -> Pass:
-    """Run each measurement for each checkout and then for the peers, so that all sides meet the same machine."""
+    """Run each named measurement once for every side, that is, for each checkout and peer.
+
+    The sides take turns within a measurement, so that a drift of the machine's speed affects them alike.
+    """
     results: dict[str, dict] = defaultdict(dict)
     for name in names:
-        numbers = {side: MEASUREMENTS[name](setup) for side, setup in setups.items()}
+        numbers_by_side = {side: MEASUREMENTS[name](setup) for side, setup in setups.items()}
         if peer_python is not None and name in PEER_OPTIONS:
-            numbers |= measure_peers(peer_python, PEER_OPTIONS[name])
+            numbers_by_side |= measure_peers(peer_python, PEER_OPTIONS[name])
 
-        for side, values in numbers.items():
-            results[side][name] = values
-            print_progress(f"{name}, {side}: " + ", ".join(f"{key} {value:.4g}" for key, value in values.items()))
+        for side, numbers in numbers_by_side.items():
+            results[side][name] = numbers
+            print_progress(f"{name}, {side}: " + ", ".join(f"{key} {value:.4g}" for key, value in numbers.items()))
     return dict(results)
 
 
 def measure_peers(python: Path, options: str) -> dict[str, dict[str, float]]:
-    """Return the numbers of each peer."""
+    """Run ``peers/diloco.py`` with these options, and return its measurements by peer and then by key."""
     command = [str(python), "-m", "bench.peers.diloco", *options.split()]
     with marking({"PYTHONPATH": str(ROOT), "OMP_NUM_THREADS": "1"}) as environment:
-        done = subprocess.run(
+        process = subprocess.run(
             command, env=environment, capture_output=True, text=True, timeout=PEER_TIMEOUT_S, check=False
         )
-    if done.returncode:
-        raise SystemExit(f"The peers failed; --no-peers leaves them out.\n{done.stderr[-2000:]}")
-    return json.loads(done.stdout.splitlines()[-1])
+
+    if process.returncode:
+        raise SystemExit(f"The peers failed; --no-peers leaves them out.\n{process.stderr[-2000:]}")
+    return json.loads(process.stdout.splitlines()[-1])
 
 
 def format_table(rows: Sequence[Row], passes: Sequence[Pass]) -> str:
     """Return a Markdown table with the median of each side, and the ratio of this checkout to the baseline."""
     sides = list(passes[0])
     has_baseline = BASELINE in sides
-    header = ["", *sides, *(["ratio to the baseline"] if has_baseline else [])]
+    header = ["", *sides]
+    if has_baseline:
+        header.append("ratio to the baseline")
 
     lines = [header, ["---"] * len(header)]
     for row in rows:
-        values = {side: [row.compute(each[side]) for each in passes] for side in sides}
-        cells = ["" if None in values[side] else f"{statistics.median(values[side]):.4g}" for side in sides]
+        values = {side: [row.compute(results[side]) for results in passes] for side in sides}
+        cells = [format_median(values[side]) for side in sides]
         if has_baseline:
             cells.append(format_ratio(values[OURS], values[BASELINE]))
         lines.append([row.label, *cells])
     return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+
+
+def format_median(values: Sequence[float | None]) -> str:
+    """Return the median over the passes, or an empty cell if a pass has no value."""
+    return "" if None in values else f"{statistics.median(values):.4g}"
 
 
 def format_ratio(ours: Sequence[float], baseline: Sequence[float]) -> str:
@@ -99,18 +110,27 @@ def parse_options() -> argparse.Namespace:
     return options
 
 
+def prepare_peers() -> Path:
+    """Return the Python of the peers' environment, which is created if it is missing."""
+    try:
+        return ensure_environment(PEER_ENVIRONMENT, PEER_REQUIREMENTS)
+    except PeerError as error:
+        raise SystemExit(f"{error} --no-peers leaves them out.") from error
+
+
 def main() -> None:
+    """Run all passes on one Kafka broker, and print the table."""
     options = parse_options()
     rows = [row for row in ROWS if row.measurement in options.only]
     names = list(dict.fromkeys(name for row in rows for name in row.list_measurements()))
-    checkouts = {OURS: ROOT, **({BASELINE: options.baseline.resolve()} if options.baseline else {})}
     machine = get_machine()
 
+    checkouts = {OURS: ROOT}
+    if options.baseline:
+        checkouts[BASELINE] = options.baseline.resolve()
+
     needs_peers = not options.no_peers and any(name in PEER_OPTIONS for name in names)
-    try:
-        peer_python = ensure_environment(PEER_ENVIRONMENT, PEER_REQUIREMENTS) if needs_peers else None
-    except PeerError as error:
-        raise SystemExit(f"{error} --no-peers leaves them out.") from error
+    peer_python = prepare_peers() if needs_peers else None
 
     PEER_ENVIRONMENT.parent.mkdir(exist_ok=True)
     passes = []

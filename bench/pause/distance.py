@@ -19,11 +19,16 @@ from flobc.ops.local.launcher import HOST
 
 
 def measure_distant_rounds(system: System, distance: Distance, setup: Setup) -> dict[str, float]:
-    """Return medians over trainers and rounds: the time from a signed update to its acknowledgement, and a round.
+    """Run a system over delayed links, and return two medians over its trainers and rounds.
 
     The system's training must take no time, so that the whole round is a pause.
+
+    Returns:
+        ``upload_s``, the time from signing an update to its acknowledgement, and ``pause_s``, the time from signing
+        one update to signing the next.
     """
-    heights = range(system.warm_up_rounds + 1, system.warm_up_rounds + (setup.rounds or system.rounds) + 1)
+    first_height = system.warm_up_rounds + 1
+    heights = range(first_height, first_height + (setup.rounds or system.rounds))
     trainers = [f"trainer-{index}" for index in range(system.trainers)]
 
     with ExitStack() as cleanup:

@@ -16,6 +16,14 @@ from flobc.ops.local.system import start_nodes
 
 
 def main(folder: str, addresses: str, links: str, *options: str) -> None:
+    """Create the chain in ``folder``, and start its services.
+
+    Args:
+        folder: The chain's directory.
+        addresses: JSON with the addresses of a ``SystemPlan``: those of Kafka, Redis, the ledgers and the validators.
+        links: JSON with the address of the delayed link to each gRPC server. It is empty if there are no links.
+        *options: The options of ``flobc ops genesis``.
+    """
     root = Path(folder)
     if flobc(["ops", "genesis", "--dir", folder, *options, "--quiet"]) != 0:
         raise SystemExit(1)
@@ -35,8 +43,11 @@ def main(folder: str, addresses: str, links: str, *options: str) -> None:
         validators=[link_by_address[address] for address in plan.validators],
     )
     save_plan(root, clients_plan)
-    start_nodes(root, settings, plan, [node for node in plan.list_nodes() if node[0] != "trainer"])
-    start_nodes(root, settings, clients_plan, [node for node in plan.list_nodes() if node[0] == "trainer"])
+
+    servers = [(role, index) for role, index in plan.list_nodes() if role != "trainer"]
+    trainers = [(role, index) for role, index in plan.list_nodes() if role == "trainer"]
+    start_nodes(root, settings, plan, servers)
+    start_nodes(root, settings, clients_plan, trainers)
 
 
 if __name__ == "__main__":

@@ -18,6 +18,7 @@ from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
+from typing import NamedTuple
 
 from bench.support.delayed_link import DelayedLink, Distance
 from bench.support.processes import iterate_all, marking, read_peak_bytes, read_written_bytes, select_family
@@ -77,6 +78,13 @@ class System:
     model_bytes: int = 0
 
 
+class Training(NamedTuple):
+    """When one training of a trainer began and ended."""
+
+    started_s: float
+    ended_s: float
+
+
 @dataclass(frozen=True)
 class Services:
     """A running system: its directory, and its processes with Kafka and Redis, by names such as ``trainer-0``."""
@@ -94,10 +102,10 @@ class Services:
         marks = [json.loads(line) for line in lines if "flobc.ports.telemetry" in line and f'"{stage}"' in line]
         return {mark["height"]: datetime.fromisoformat(mark["time"]).timestamp() for mark in marks}
 
-    def list_trainings_s(self, trainer: int) -> list[list[float]]:
-        """Return the start and the end of each training that a trainer has finished, if its task logs them."""
+    def list_trainings(self, trainer: int) -> list[Training]:
+        """Return the trainings that a trainer has finished, if its task logs them."""
         lines = read_whole_lines(self.root / "nodes" / f"trainer-{trainer}" / "trainings")
-        return [[float(number) for number in line.split()] for line in lines]
+        return [Training(*map(float, line.split())) for line in lines]
 
     def wait_until(self, is_reached: Callable[[], bool]) -> None:
         """Return when the condition holds. Exit if a process ends, or if it takes too long."""
@@ -133,6 +141,14 @@ def build_python_path(checkout: Path) -> str:
     return os.pathsep.join(map(str, [checkout, *(checkout / "services" / program for program in _PROGRAMS)]))
 
 
+def list_chain_options(system: System) -> list[str]:
+    """Return the options of ``flobc ops genesis`` for a system."""
+    task = f"{TASKS}/{system.task}" if ".py:" in system.task else system.task
+    options = [*system.options.split(), "--task", task, "--round-timeout", f"{WAIT_LIMIT_S}s"]
+    options += ["--trainers", str(system.trainers), "--validators", str(system.validators)]
+    return options
+
+
 @contextmanager
 def running_services(system: System, setup: Setup, distance: Distance | None = None) -> Iterator[Services]:
     """Context manager: run a new chain. At the end, its services are killed, and its files deleted.
@@ -155,19 +171,18 @@ def running_services(system: System, setup: Setup, distance: Distance | None = N
 
         links = {}
         if distance is not None:
-            links = {each: cleanup.enter_context(closing(DelayedLink(each, distance))).address for each in listeners}
+            for listener in listeners:
+                link = cleanup.enter_context(closing(DelayedLink(listener, distance)))
+                links[listener] = link.address
 
         root = folder / "chain"
         script = Path(__file__).with_name("start_services.py")
         command = [sys.executable, "-P", str(script), str(root), json.dumps(addresses), json.dumps(links)]
-        task = f"{TASKS}/{system.task}" if ".py:" in system.task else system.task
-        command += [*system.options.split(), "--task", task, "--round-timeout", f"{WAIT_LIMIT_S}s"]
-        command += ["--trainers", str(system.trainers), "--validators", str(system.validators)]
+        command += list_chain_options(system)
 
-        # Only the debug log says when a block is certified.
         variables = {
             "PYTHONPATH": build_python_path(setup.checkout),
-            "FLOBC_LOG_LEVEL": "DEBUG",
+            "FLOBC_LOG_LEVEL": "DEBUG",  # only the debug log says when a block is certified
             "OMP_NUM_THREADS": "1",
         }
         environment = cleanup.enter_context(marking({**variables, **system.environment}))
@@ -206,22 +221,34 @@ def measure_rounds(system: System, setup: Setup) -> dict[str, float]:
         peak_bytes = services.add_up("validator-0", read_peak_bytes)
 
         certified_s = services.list_certified_s()
+        pauses_s = measure_pauses_s(services, system.trainers, first, last)
 
-        # The last pause ends with the training that follows the last block.
-        trainers = [trainer for trainer in range(system.trainers) if services.list_trainings_s(trainer)]
-        services.wait_until(lambda: all(len(services.list_trainings_s(trainer)) > last for trainer in trainers))
-        trainings_s = [services.list_trainings_s(trainer)[first : last + 1] for trainer in trainers]
-
-    pauses_s = [later[0] - earlier[1] for each in trainings_s for earlier, later in itertools.pairwise(each)]
     times_s = [at_s for height, at_s in certified_s.items() if first <= height <= last]
-    return {
-        "block_s": statistics.median(later - earlier for earlier, later in itertools.pairwise(times_s)),
-        **({"pause_s": statistics.median(pauses_s)} if pauses_s else {}),
+    results = {"block_s": statistics.median(later - earlier for earlier, later in itertools.pairwise(times_s))}
+    if pauses_s:
+        results["pause_s"] = statistics.median(pauses_s)
+
+    return results | {
         "cpu_s": sum(cpu_s.values()),
         **{f"{role}_cpu_s": used_s for role, used_s in cpu_s.items()},
         "validator_peak_mib": peak_bytes / 2**20,
         "validator_written_mb": written_bytes / rounds / 1e6,
     }
+
+
+def measure_pauses_s(services: Services, num_trainers: int, first: int, last: int) -> list[float]:
+    """Return the pauses between each trainer's trainings ``first`` to ``last``, counted from 0, if the task logs them.
+
+    This waits for the end of training ``last``, which follows the block at that height.
+    """
+    trainers = [trainer for trainer in range(num_trainers) if services.list_trainings(trainer)]
+    services.wait_until(lambda: all(len(services.list_trainings(trainer)) > last for trainer in trainers))
+
+    pauses_s = []
+    for trainer in trainers:
+        trainings = services.list_trainings(trainer)[first : last + 1]
+        pauses_s += [later.started_s - earlier.ended_s for earlier, later in itertools.pairwise(trainings)]
+    return pauses_s
 
 
 def measure_training(system: System, setup: Setup) -> dict[str, float]:
@@ -232,11 +259,12 @@ def measure_training(system: System, setup: Setup) -> dict[str, float]:
     first = system.warm_up_rounds
     last = first + (setup.rounds or system.rounds)
     with running_services(system, setup) as services:
-        services.wait_until(lambda: len(services.list_trainings_s(0)) >= last)
-        (_, begin_s), *trainings_s = services.list_trainings_s(0)[first - 1 : last]
+        services.wait_until(lambda: len(services.list_trainings(0)) >= last)
+        last_warm_up, *trainings = services.list_trainings(0)[first - 1 : last]
 
-    durations_s = [ended_s - started_s for started_s, ended_s in trainings_s]
+    durations_s = [training.ended_s - training.started_s for training in trainings]
+    total_s = trainings[-1].ended_s - last_warm_up.ended_s
     return {
         "training_s": statistics.median(durations_s),
-        "training_percent": 100 * sum(durations_s) / (trainings_s[-1][1] - begin_s),
+        "training_percent": 100 * sum(durations_s) / total_s,
     }

@@ -47,23 +47,27 @@ class Timing(NamedTuple):
 
 
 def time_rounds(worker: Worker, tensors: list[torch.Tensor], synchronise: Callable[[], object]) -> Timing:
+    """Change the tensors and call ``synchronise`` in each round, and time the rounds after the warm-up."""
     pauses_s = []
     for number in range(WARM_UP_ROUNDS + ROUNDS):
         if number == WARM_UP_ROUNDS:
             cpu_before_s = time.process_time()
+
+        # Each worker has its own factor, so that the models are equal only if they are synchronised.
         with torch.no_grad():
             for tensor in tensors:
-                tensor.mul_(0.9 - worker.rank / 100)  # so that the models are equal only if they are synchronised
+                tensor.mul_(0.9 - worker.rank / 100)
 
         started_s = time.monotonic()
         synchronise()
         pauses_s.append(time.monotonic() - started_s)
 
     cpu_s = (time.process_time() - cpu_before_s) / ROUNDS
-    return Timing(statistics.median(pauses_s[WARM_UP_ROUNDS:]), cpu_s, tensors[-1][-1].item())
+    return Timing(pause_s=statistics.median(pauses_s[WARM_UP_ROUNDS:]), cpu_s=cpu_s, weight=tensors[-1][-1].item())
 
 
 def run_gloo(worker: Worker) -> Timing:
+    """Time one worker's rounds, in which an all-reduce averages the models."""
     distributed.init_process_group("gloo", worker.rendezvous, world_size=worker.workers, rank=worker.rank)
     model = torch.ones(worker.parameters)
 
@@ -77,6 +81,7 @@ def run_gloo(worker: Worker) -> Timing:
 
 
 def run_diloco(worker: Worker) -> Timing:
+    """Time one worker's rounds, in which DiLoCo synchronises the models after each inner step."""
     model = nn.ParameterList(part.clone() for part in torch.ones(worker.parameters).split(TENSOR_SIZE))
     inner_optimizer = torch.optim.SGD(model.parameters())
     outer_optimizer = torch.optim.SGD(model.parameters(), lr=0.7, momentum=0.9, nesterov=True)
@@ -101,13 +106,26 @@ def run_diloco(worker: Worker) -> Timing:
     # Without gradients, a step of the inner optimiser does nothing but call DiLoCo's hook.
     with DiLoCo(manager, [model], inner_optimizer, outer_optimizer, sync_every=1, pin_memory=False):
         timing = time_rounds(worker, list(model), inner_optimizer.step)
+
     if manager.current_step() != WARM_UP_ROUNDS + ROUNDS:
         raise RuntimeError(f"DiLoCo has committed only {manager.current_step()} rounds.")
     manager.shutdown()
     return timing
 
 
+def summarise(peer: str, timings: list[Timing]) -> dict[str, float]:
+    """Return the workers' median pause and their total CPU time in a round. Exit if their models differ."""
+    if len({timing.weight for timing in timings}) > 1:
+        raise SystemExit(f"The workers of {peer} ended with different models.")
+
+    return {
+        "pause_s": statistics.median(timing.pause_s for timing in timings),
+        "cpu_s": sum(timing.cpu_s for timing in timings),
+    }
+
+
 def main() -> None:
+    """Time both peers with the same workers, and print the results."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--parameters", type=int, required=True)
     parser.add_argument("--workers", type=int, required=True)
@@ -117,19 +135,17 @@ def main() -> None:
     results = {}
     with get_context("fork").Pool(options.workers) as pool, tempfile.TemporaryDirectory() as folder:
         lighthouse = LighthouseServer(bind=f"{HOST}:0", min_replicas=options.workers)
-        address = f"http://{HOST}:{lighthouse.address().rpartition(':')[2]}"
+        _, _, port = lighthouse.address().rpartition(":")
+        address = f"http://{HOST}:{port}"
         workers = [
             Worker(rank, options.workers, options.parameters, address, f"file://{folder}/gloo")
             for rank in range(options.workers)
         ]
 
         for peer, run in (("torchft", run_diloco), ("gloo", run_gloo)):
-            timings = pool.map(run, workers, chunksize=1)
-            if len({timing.weight for timing in timings}) > 1:
-                raise SystemExit(f"The workers of {peer} ended with different models.")
-            pause_s = statistics.median(timing.pause_s for timing in timings)
-            results[peer] = {"pause_s": pause_s, "cpu_s": sum(timing.cpu_s for timing in timings)}
+            results[peer] = summarise(peer, pool.map(run, workers, chunksize=1))
         lighthouse.shutdown()
+
     print(json.dumps(results))
 
 

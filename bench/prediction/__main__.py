@@ -48,7 +48,7 @@ def get_path(folder: Path, row: Row, seed: int) -> Path:
 
 
 def observe_missing(rows: Sequence[Row], seed: int, folder: Path) -> None:
-    """Run the rows that the folder lacks with the services, and store each when it is complete."""
+    """Run each row on real services and store its observation, unless the folder already has one."""
     missing_rows = [row for row in rows if not get_path(folder, row, seed).exists()]
     if not missing_rows:
         return
@@ -78,6 +78,7 @@ def compare(row: Row, observation: Observation, seed: int, calibration: Path) ->
 
 
 def format_summary(summary: Summary) -> list[str]:
+    """Return the text of each field of a summary, in the order of the fields."""
     return [
         str(summary.blocks),
         f"{summary.round_s:.2f}",
@@ -89,8 +90,11 @@ def format_summary(summary: Summary) -> list[str]:
 
 
 def format_row(comparison: Comparison, observation: Observation) -> list[str]:
+    """Return a row's cells in the order of ``HEADER``."""
     pairs = zip(format_summary(comparison.real), format_summary(comparison.simulated), strict=True)
-    blocks, round_time, target_time, accuracy, shares, penalised = map(" / ".join, pairs)
+    paired_cells = [f"{real} / {simulated}" for real, simulated in pairs]
+    blocks, round_time, target_time, accuracy, shares, penalised = paired_cells
+
     spread = f"{100 * comparison.spread:.1f}"
     cpu = f"{100 * observation.machine_share:.0f}, {100 * observation.others_share:.0f}"
     misses = ", ".join(comparison.list_misses())
@@ -102,7 +106,9 @@ def print_line(cells: Sequence[str]) -> None:
 
 
 def parse_options() -> argparse.Namespace:
-    names = [*dict.fromkeys(row.condition for row in ROWS), *(row.name for row in ROWS)]
+    conditions = list(dict.fromkeys(row.condition for row in ROWS))
+    names = conditions + [row.name for row in ROWS]
+
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", nargs="+", choices=names, default=names, metavar="ROWS", help=", ".join(names))
     parser.add_argument("--seed", type=int, default=101, help="default: 101; the rows were designed with 0")
@@ -111,6 +117,7 @@ def parse_options() -> argparse.Namespace:
 
 
 def main() -> None:
+    """Run the chosen rows on both sides, print the table, and draw the picture."""
     options = parse_options()
     rows = [row for row in ROWS if row.condition in options.only or row.name in options.only]
     machine = get_machine()
@@ -123,6 +130,7 @@ def main() -> None:
     print("Each cell is real / simulated.\n")
     print_line(HEADER)
     print_line(["---"] * len(HEADER))
+
     comparisons = []
     for row in rows:
         observation = load_observation(get_path(options.out, row, options.seed))
@@ -132,7 +140,7 @@ def main() -> None:
     draw_picture(comparisons, options.out / "values.png")
     reversals = list_reversals(comparisons)
     print(f"\nSettings in opposite order: {'; '.join(reversals) or 'none'}.\n{format_machine(machine)}.")
-    if reversals or any(each.list_misses() for each in comparisons):
+    if reversals or any(comparison.list_misses() for comparison in comparisons):
         raise SystemExit(1)
 
 

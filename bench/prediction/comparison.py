@@ -65,7 +65,7 @@ class Comparison:
         return summarise(self.simulated_rounds, self.common_height)
 
     def list_misses(self) -> list[str]:
-        """Return the measures in which the simulator misses the services."""
+        """Return the names of the measures in which the simulated run differs from the real one beyond tolerance."""
         real = self.real
         simulated = self.simulated
         agreements = {
@@ -79,14 +79,19 @@ class Comparison:
 
 
 def summarise(rounds: Sequence[Round], common_height: int) -> Summary:
-    last = rounds[-1]
+    """Return the summary of one side's rounds. Its accuracy is that of the block at ``common_height``."""
+    times_at_target_s = (round_.time_s for round_ in rounds if round_.accuracy >= TARGET_ACCURACY)
+
+    final_trust = rounds[-1].trust
+    penalised = [trainer for trainer, share in enumerate(final_trust) if share * len(final_trust) < PENALISED_BELOW]
+
     return Summary(
         blocks=len(rounds),
-        round_s=last.time_s / len(rounds),
-        target_s=next((each.time_s for each in rounds if each.accuracy >= TARGET_ACCURACY), math.inf),
+        round_s=rounds[-1].time_s / len(rounds),
+        target_s=next(times_at_target_s, math.inf),
         accuracy=rounds[common_height - 1].accuracy,
-        shares=np.mean([each.weights for each in rounds], axis=0).tolist(),
-        penalised=[number for number, share in enumerate(last.trust) if share * len(last.trust) < PENALISED_BELOW],
+        shares=np.mean([round_.weights for round_ in rounds], axis=0).tolist(),
+        penalised=penalised,
     )
 
 
@@ -103,12 +108,22 @@ def list_reversals(comparisons: Sequence[Comparison]) -> list[str]:
             continue
 
         for measure in ("round_s", "target_s", "accuracy"):
-            real = [getattr(each.real, measure) for each in (first, second)]
-            simulated = [getattr(each.simulated, measure) for each in (first, second)]
-            is_reversed = (real[0] - real[1]) * (simulated[0] - simulated[1]) < 0
-            if is_reversed and not (is_tie(measure, *real) and is_tie(measure, *simulated)):
+            if is_reversed(measure, first, second):
                 reversals.append(f"{first.row.name} and {second.row.name} in {measure}")
     return reversals
+
+
+def is_reversed(measure: str, first: Comparison, second: Comparison) -> bool:
+    """Return whether the sides put two rows in opposite order by a field of ``Summary``, and not both sides tie."""
+    first_real = getattr(first.real, measure)
+    second_real = getattr(second.real, measure)
+    first_simulated = getattr(first.simulated, measure)
+    second_simulated = getattr(second.simulated, measure)
+
+    has_opposite_order = (first_real - second_real) * (first_simulated - second_simulated) < 0
+    if not has_opposite_order:
+        return False
+    return not (is_tie(measure, first_real, second_real) and is_tie(measure, first_simulated, second_simulated))
 
 
 def is_tie(measure: str, first: float, second: float) -> bool:

@@ -48,17 +48,22 @@ class PaddedDigits:
         return 0.1 * np.random.default_rng(seed).standard_normal(PIXELS * CLASSES, dtype=np.float32)
 
     def load(self, source: DataSource) -> Splits:
-        # Importing scikit-learn would take each process two seconds.
-        table = np.loadtxt(Path(find_spec("sklearn").origin).parent / "datasets/data/digits.csv.gz", delimiter=",")
-        pixels = table[:, :-1] / 16
-        examples = Examples((pixels - pixels.mean(axis=0)).astype(np.float32), table[:, -1].astype(np.int64))
-        return flobc.split_three_ways(examples, validation=420, test=500)
+        # The file is read directly, because importing scikit-learn would take each process two seconds.
+        sklearn_folder = Path(find_spec("sklearn").origin).parent
+        table = np.loadtxt(sklearn_folder / "datasets/data/digits.csv.gz", delimiter=",")
+
+        pixels = table[:, :-1] / 16  # the file has values from 0 to 16
+        features = (pixels - pixels.mean(axis=0)).astype(np.float32)
+        labels = table[:, -1].astype(np.int64)
+        return flobc.split_three_ways(Examples(features, labels), validation=420, test=500)
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
+        """Train with SGD, and wait after each step, so that the training takes as long as on a slower machine."""
         public_seed = flobc.get_public_seed(seed)
         generator = np.random.default_rng(public_seed)
         step_s = self._draw_training_s(public_seed) / settings.steps
-        if IS_TRAINER:
+
+        if IS_TRAINER:  # the benchmark's clock starts with the trainers' first trainings
             with Path(os.environ["FLOBC_DATA"], "starts").open("a") as starts:
                 print(time.time(), file=starts)
 
@@ -66,8 +71,10 @@ class PaddedDigits:
         for step in range(1, settings.steps + 1):
             batch = examples[generator.integers(len(examples), size=settings.batch_size)]
             errors = predict(vector, batch.features)
-            errors[np.arange(len(batch)), batch.labels] -= 1
-            vector -= np.float32(settings.learning_rate / len(batch)) * (batch.features.T @ errors).ravel()
+            errors[np.arange(len(batch)), batch.labels] -= 1  # now the cross-entropy's gradient for the logits
+            summed_gradient = (batch.features.T @ errors).ravel()
+            vector -= np.float32(settings.learning_rate / len(batch)) * summed_gradient
+
             if step_s:
                 time.sleep(step_s)
             if flobc.should_stop(step):

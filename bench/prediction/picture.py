@@ -27,7 +27,8 @@ def draw_picture(comparisons: Sequence[Comparison], path: Path) -> None:
     with drawing(*SIZE_INCHES) as figure:
         panels = figure.subplots(1, len(PANELS), sharey=True)
         for axes, condition in zip(panels, PANELS, strict=True):
-            draw_panel(axes, condition, [each for each in comparisons if each.row.condition == condition])
+            panel_comparisons = [comparison for comparison in comparisons if comparison.row.condition == condition]
+            draw_panel(axes, condition, panel_comparisons)
         panels[0].set(ylabel="test accuracy (%)", ylim=(0, 100))
 
         sides = {"real services": "-", "simulator": ":"}
@@ -37,14 +38,15 @@ def draw_picture(comparisons: Sequence[Comparison], path: Path) -> None:
 
 
 def draw_panel(axes: Axes, condition: str, comparisons: Sequence[Comparison]) -> None:
-    value, title = PANELS[condition]
+    """Draw the accuracy over time for each setting of a condition: the real run solid, the simulated one dotted."""
+    helm_value, title = PANELS[condition]
     axes.set(title=title, xlabel="time (s)", xlim=(0, DURATION_S))
 
     for comparison in comparisons:
         (real_line,) = axes.plot(*list_points(comparison.real_rounds), label=comparison.row.setting)
         axes.plot(*list_points(comparison.simulated_rounds), color=real_line.get_color(), linestyle=":")
     if comparisons:
-        axes.legend(title=value)
+        axes.legend(title=helm_value)
 
 
 def list_points(rounds: Sequence[Round]) -> tuple[list[float], list[float]]:

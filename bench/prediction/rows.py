@@ -80,8 +80,11 @@ class Round:
 
 
 def describe_round(state: ChainState, trainer_keys: Sequence[bytes], time_s: float, accuracy: float) -> Round:
-    """Return the round of a state's newest block."""
-    accepted = state.head.accepted
-    weights = [sum(each.share for each in accepted if each.trainer == key) / WEIGHT_ONE for key in trainer_keys]
-    trust = get_trust_shares(state)
-    return Round(time_s, accuracy, weights, [trust[key] for key in trainer_keys])
+    """Return the record of a state's newest block, with the trainers in the order of ``trainer_keys``."""
+    weights = []
+    for key in trainer_keys:
+        share = sum(decision.share for decision in state.head.accepted if decision.trainer == key)
+        weights.append(share / WEIGHT_ONE)
+
+    trust_by_key = get_trust_shares(state)
+    return Round(time_s, accuracy, weights, trust=[trust_by_key[key] for key in trainer_keys])

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import NamedTuple
 
 import psutil
 
@@ -32,8 +33,13 @@ from flobc.ports.ledger_client import build_light_client
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState, decode_state
 
-SeenBlock = tuple[float, ChainState, float]
-"""A block's time of arrival, its state, and its model's accuracy."""
+
+class SeenBlock(NamedTuple):
+    """A block's time of arrival, its state, and its model's accuracy."""
+
+    seen_s: float
+    state: ChainState
+    accuracy: float
 
 
 @dataclass(frozen=True)
@@ -48,17 +54,22 @@ class Observation:
 def observe(row: Row, seed: int, kafka: LocalServer) -> Observation:
     """Start a new chain, and return the rounds that it finishes within the row's time."""
     with running_services(row, seed, kafka) as services:
-        ledger = LedgerClient(load_plan(services.root).ledgers)
-        reader = LedgerClient(load_plan(services.root).ledgers)  # stays open, so that the last download can end
-        with closing(reader), ThreadPoolExecutor(1) as thread, closing(ledger):
-            following = thread.submit(follow, ledger.follow(1), reader, services.root)
+        addresses = load_plan(services.root).ledgers
+        block_client = LedgerClient(addresses)
+        download_client = LedgerClient(addresses)
+
+        # Closing ``block_client`` ends the thread. The other client stays open until the thread's last download ends.
+        with closing(download_client), ThreadPoolExecutor(1) as thread, closing(block_client):
+            following = thread.submit(follow, block_client.follow(1), download_client, services.root)
             began_s = wait_for_trainers(services, row.trainers)
             machine_share, others_share = let_train(services, row, began_s)
+
         seen_blocks = following.result()
         keys = [ensure_key(services.root, "trainer", index).public_key for index in range(row.trainers)]
 
-    rounds = [describe_round(state, keys, seen_s - began_s, accuracy) for seen_s, state, accuracy in seen_blocks]
-    return Observation([each for each in rounds if each.time_s <= DURATION_S], machine_share, others_share)
+    rounds = [describe_round(block.state, keys, block.seen_s - began_s, block.accuracy) for block in seen_blocks]
+    rounds_in_time = [round_ for round_ in rounds if round_.time_s <= DURATION_S]
+    return Observation(rounds_in_time, machine_share, others_share)
 
 
 @contextmanager
@@ -85,7 +96,8 @@ def running_services(row: Row, seed: int, kafka: LocalServer) -> Iterator[Servic
             cleanup.callback(kill_with_workers, node)
 
         # Trainers start last, because a simulated chain has all its validators from the beginning.
-        start_nodes(root, settings, plan, [node for node in plan.list_nodes() if node[0] != "trainer"])
+        servers = [(role, index) for role, index in plan.list_nodes() if role != "trainer"]
+        start_nodes(root, settings, plan, servers)
         wait_until_serving(root, "ledger", 0, ledger)
         for index, address in enumerate(validators):
             wait_until_serving(root, "validator", index, address)
@@ -107,12 +119,16 @@ def follow(blocks: Iterator[Block], ledger: LedgerClient, root: Path) -> list[Se
     seen_blocks = []
     for block in blocks:
         seen_s = time.time()
-        # A ledger keeps only its newest models and states, so they are read at once.
         header = block.header
         light_client.follow(header, block.certificate)
+
+        # A ledger keeps only its newest models and states, so they are read at once.
         core = decode_state(ledger.get_state(header.state), header.state)
-        state = replace(light_client.build_state(block, core), head=ledger.get_block(header.height))  # with its body
-        seen_blocks.append((seen_s, state, measure(ledger.get_model(header.model), test_set).accuracy))
+        state = light_client.build_state(block, core)
+        block_with_body = ledger.get_block(header.height)
+        accuracy = measure(ledger.get_model(header.model), test_set).accuracy
+
+        seen_blocks.append(SeenBlock(seen_s, replace(state, head=block_with_body), accuracy))
     return seen_blocks
 
 
@@ -124,20 +140,31 @@ def wait_for_trainers(services: Services, trainers: int) -> float:
 
 
 def let_train(services: Services, row: Row, began_s: float) -> tuple[float, float]:
-    """Wait for the end of the row's time, and return the shares of all cores that the machine and others used."""
+    """Wait until the row's time is over. If its condition is ``stopped``, kill a validator on the way.
+
+    Returns:
+        The share of all cores that the whole machine used meanwhile, and the share that other programs used.
+    """
     started_s = time.time()
-    psutil.cpu_percent()
-    own_s = measure_own_cpu_s(services)
+    psutil.cpu_percent()  # starts the interval that the next call reports
+    cpu_before_s = measure_own_cpu_s(services)
 
     if row.condition == "stopped":
         time.sleep(max(0, began_s + STOP_AT_S - time.time()))
-        own_s -= services.add_up("validator-0", lambda pid: sum(psutil.Process(pid).cpu_times()[:2]))
+        # The measurement at the end will lack the CPU time of the killed validator.
+        cpu_before_s -= services.add_up("validator-0", read_cpu_s)
         kill_with_workers(services.processes["validator-0"])
     time.sleep(max(0, began_s + DURATION_S - time.time()))
 
     machine_share = psutil.cpu_percent() / 100
-    own_share = (measure_own_cpu_s(services) - own_s) / (time.time() - started_s) / os.cpu_count()
+    own_cpu_s = measure_own_cpu_s(services) - cpu_before_s
+    own_share = own_cpu_s / (time.time() - started_s) / os.cpu_count()
     return machine_share, max(0, machine_share - own_share)
+
+
+def read_cpu_s(pid: int) -> float:
+    times = psutil.Process(pid).cpu_times()
+    return times.user + times.system
 
 
 def measure_own_cpu_s(services: Services) -> float:

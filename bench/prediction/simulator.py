@@ -30,7 +30,7 @@ MAX_ROUNDS = 1_000
 
 
 def calibrate(folder: Path) -> Path:
-    """Return the scenario that a load test has written into this folder. The test runs unless it has finished."""
+    """Return the path of the calibrated scenario in this folder. If there is none yet, run the load test first."""
     scenario = folder / "calibration" / SCENARIO
     if scenario.exists():
         return scenario
@@ -44,28 +44,38 @@ def calibrate(folder: Path) -> Path:
     return scenario
 
 
-def simulate(row: Row, seed: int, calibration: Path) -> list[Round]:
-    """Return the rounds that the simulator finishes within the row's time."""
+def build_scenario(row: Row, calibration: Path) -> dict:
+    """Return the calibrated scenario with the row's attacks, slow trainers and failing validator."""
     scenario = yaml.safe_load(calibration.read_text())
     scenario["speeds"]["variation"] = varying.variation
     scenario["attacks"] = {"trainers": list(row.attacks)}
+
     if row.condition == "slow":
         scenario["speeds"]["stragglers"] = [{"trainers": GROUP, "factor": SLOWDOWN}]
     if row.condition == "stopped":
         # The validator returns after the row's time, because a chain without a quorum would end with an error.
-        times_s = {"crash": STOP_AT_S, "return": DURATION_S}
-        events = [{"at": f"{at_s}s", "what": what, "validators": [0]} for what, at_s in times_s.items()]
+        events = [
+            {"at": f"{STOP_AT_S}s", "what": "crash", "validators": [0]},
+            {"at": f"{DURATION_S}s", "what": "return", "validators": [0]},
+        ]
         scenario["churn"] = {"events": events}
+    return scenario
+
+
+def simulate(row: Row, seed: int, calibration: Path) -> list[Round]:
+    """Return the rounds that the simulator finishes within the row's time."""
 
     def is_over(history_row: dict) -> bool:
         return history_row["virtual_ms"] > 1000 * DURATION_S
 
+    scenario = build_scenario(row, calibration)
     result = flobc.run(scenario=scenario, callbacks=is_over, rounds=MAX_ROUNDS, **row.build_parameters(seed))
 
+    # Replay the log for the state after each block.
     chain = result.open_chain()
     states = [step.after for step in fold_log(chain.begin(), chain.records()) if step.committed is not None]
     return [
-        describe_round(state, result.trainer_keys, each["virtual_ms"] / 1000, each["accuracy"])
-        for state, each in zip(states, result.history, strict=True)
-        if not is_over(each)
+        describe_round(state, result.trainer_keys, history_row["virtual_ms"] / 1000, history_row["accuracy"])
+        for state, history_row in zip(states, result.history, strict=True)
+        if not is_over(history_row)
     ]

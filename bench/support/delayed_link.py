@@ -33,6 +33,7 @@ class DelayedLink:
         self._target_port = int(target.rpartition(":")[2])
         self._delay_s = distance.round_trip_s / 2
         self._bytes_per_s = distance.bits_per_s / 8
+
         self._listener = socket.create_server((HOST, 0))
         self.address = f"{HOST}:{self._listener.getsockname()[1]}"
         _start_thread(self._accept)
@@ -49,9 +50,11 @@ class DelayedLink:
                 _start_thread(self._connect, client)
 
     def _connect(self, client: socket.socket) -> None:
+        """Connect a client to the target, and forward both directions until they end."""
         with suppress(OSError), client, socket.create_connection((HOST, self._target_port)) as server:
             for end in (client, server):
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
             upload = _start_thread(self._forward, client, server)
             self._forward(server, client)
             upload.join()
@@ -61,6 +64,7 @@ class DelayedLink:
         in_transit: queue.SimpleQueue[tuple[float, bytes] | None] = queue.SimpleQueue()
         delivery = _start_thread(_deliver, in_transit, target)
 
+        # The link sends one piece after another at its rate. A piece arrives one delay after it was sent.
         busy_until_s = 0.0
         with suppress(OSError):
             while data := source.recv(_READ_BYTES):
@@ -72,6 +76,7 @@ class DelayedLink:
 
 
 def _deliver(in_transit: queue.SimpleQueue[tuple[float, bytes] | None], target: socket.socket) -> None:
+    """Send each queued piece to ``target`` when it is due. None in the queue ends the connection."""
     with suppress(OSError):
         for due_s, data in iter(in_transit.get, None):
             time.sleep(max(0.0, due_s - time.monotonic()))

@@ -26,8 +26,13 @@ class TimedTask(TorchTask):
 
 
 def build_model() -> nn.Module:
-    """Return the network of table 1 in He et al. 2016, with ten classes."""
-    layers = [nn.Conv2d(3, 64, 7, 2, 3, bias=False), nn.BatchNorm2d(64), nn.ReLU(), nn.MaxPool2d(3, 2, 1)]
+    """Return ResNet-18 (He et al. 2016, table 1), with ten classes."""
+    layers = [
+        nn.Conv2d(3, 64, kernel_size=7, stride=2, padding=3, bias=False),
+        nn.BatchNorm2d(64),
+        nn.ReLU(),
+        nn.MaxPool2d(kernel_size=3, stride=2, padding=1),
+    ]
     for channels_in, channels, stride in ((64, 64, 1), (64, 128, 2), (128, 256, 2), (256, 512, 2)):
         layers.append(ResidualBlock(channels_in, channels, stride, nn.BatchNorm2d))
         layers.append(ResidualBlock(channels, channels, 1, nn.BatchNorm2d))
