@@ -63,7 +63,7 @@ class MissedRounds:
     num_rounds: int
 
     def build_notice(self) -> Notice:
-        """Return the notice that stays with the model."""
+        """Return a notice about these past rounds. It describes the model, but raises no alert."""
         sentences = (
             f"The model has less of the data of {{}}, which was absent from {self.num_absent} of its {self.num_rounds} "
             "rounds. If it ran and was fast enough, Kafka has withheld its updates."
@@ -150,7 +150,10 @@ def read_attendance(reader: ChainReader, height: int) -> Attendance:
 def read_trainer_rounds(
     reader: ChainReader, height: int, get_name: Callable[[bytes], str]
 ) -> tuple[tuple[TrainerRounds, ...], int]:
-    """Return in how many rounds up to this height each trainer was, and how many of these rounds are stored.
+    """Count the rounds up to this height that have an update of each trainer.
+
+    Returns:
+        Each trainer's count, and the number of rounds that were counted. Missing and pruned blocks are left out.
 
     Raises:
         FlobcError: If a block is damaged or not certified.

@@ -27,6 +27,7 @@ import numpy.typing as npt
 
 from flobc.protocol.blocks import FACTOR_ONE, Block, Body, Reason
 from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.protocol.messages import Measurement
 from flobc.protocol.params import ChainParams
 from flobc.protocol.quorum import get_fault_tolerance
 from flobc.protocol.update_protection import get_protection
@@ -131,7 +132,7 @@ def estimate_block(block: Block) -> list[tuple[bytes, Account]]:
     is_unmeasured = False
     if body.passes and body.scored and header.model_step is not None:
         estimates = _estimate_values(body)
-        # Most of the validators that count must be honest, because their median stands in for the others.
+        # The median of the estimates stands in for the missing ones, so honest estimates must be the majority.
         is_unmeasured = len(estimates) <= 2 * get_fault_tolerance(len(header.validators))
         if not is_unmeasured:
             values[:, body.scored] = _fill_absent(header.validators, estimates)
@@ -161,26 +162,43 @@ def _estimate_values(body: Body) -> dict[bytes, Floats]:
 
     estimates = {}
     for validator, measurement in body.passes[-1].measurements.items():
-        if not measurement.novelties:
-            continue
-
-        parent_loss, model_loss = read_losses((measurement.parent, measurement.model))
-        # A loss that is not finite is stored as the largest float. A fall from there would outweigh all other blocks.
-        # A rise costs nothing, or the noise of a converged model would slowly take every reward back.
-        fall = max(parent_loss - model_loss, 0) if parent_loss < np.finfo(np.float32).max else 0
-
-        magnitudes = np.maximum(np.abs(measurement.scores), np.abs(measurement.novelties))
-        total = lengths[~is_distrusted] @ magnitudes[~is_distrusted]
-
-        surpluses = np.array(measurement.novelties) - CHANCE_SHARE * max(np.median(measurement.novelties), 0)
-        surpluses = np.where(is_distrusted, np.minimum(surpluses, 0), surpluses)
-        parts = lengths * (surpluses - _compute_harm(measurement.scores)) / total if total else np.zeros(len(lengths))
-        estimates[validator] = fall * np.maximum(parts, -1)  # no charge exceeds what the round brought
+        if measurement.novelties:
+            estimates[validator] = _compute_fall(measurement) * _compute_parts(measurement, lengths, is_distrusted)
     return estimates
 
 
+def _compute_fall(measurement: Measurement) -> float:
+    """Return how far a validator's loss has fallen from the parent to the block's model, or 0 if it has risen."""
+    parent_loss, model_loss = read_losses((measurement.parent, measurement.model))
+
+    # A loss that is not finite is stored as the largest float. A fall from there would outweigh all other blocks.
+    if not parent_loss < np.finfo(np.float32).max:
+        return 0.0
+
+    # A rise costs nothing, or the noise of a converged model would slowly take every reward back.
+    return float(max(parent_loss - model_loss, 0))
+
+
+def _compute_parts(measurement: Measurement, lengths: Floats, is_distrusted: npt.NDArray[np.bool_]) -> Floats:
+    """Return each scored update's part of a validator's fall, of shape (updates,). A negative part is a charge."""
+    magnitudes = np.maximum(np.abs(measurement.scores), np.abs(measurement.novelties))
+    total = lengths[~is_distrusted] @ magnitudes[~is_distrusted]
+    if not total:
+        return np.zeros(len(lengths))
+
+    chance_novelty = CHANCE_SHARE * max(np.median(measurement.novelties), 0)
+    surpluses = np.array(measurement.novelties) - chance_novelty
+    surpluses = np.where(is_distrusted, np.minimum(surpluses, 0), surpluses)
+
+    parts: Floats = lengths * (surpluses - _compute_harm(measurement.scores)) / total
+    return np.maximum(parts, -1)  # no charge exceeds what the round brought
+
+
 def _compute_harm(scores: Sequence[int]) -> Floats:
-    """Return how far each score is below what noise and non-IID data explain, or 0. Harm needs no novelty."""
+    """Return how far each score is below the lowest one that noise and non-IID data explain, or 0.
+
+    It uses the whole score, not only the novelty, because an update can do harm with nothing new in it.
+    """
     median = float(np.median(scores))
     deviation = float(np.median(np.abs(np.subtract(scores, median))))
     lowest_usual = min(median - HARM_DEVIATIONS * deviation, 0)

@@ -14,13 +14,17 @@ _FEWEST_BLOCKS = 3
 
 
 def describe_idle_updates(params: ChainParams, blocks: Sequence[Block]) -> str | None:
-    """Return a text if all updates of the chain, or of several last blocks, have the norm 0. Otherwise return None."""
+    """Return a warning if the chain's updates have stopped changing the weights, or else None.
+
+    That is the case if all updates have the norm 0, in the whole chain or in the last ``_FEWEST_BLOCKS`` blocks with
+    updates.
+    """
     if not get_protection(params).validators_read_updates:  # a masked update states no norm
         return None
 
-    filled_blocks = [block for block in blocks if block.body.headers]
-    idle_blocks = list(itertools.takewhile(_is_idle, reversed(filled_blocks)))
-    if not idle_blocks or len(idle_blocks) < min(_FEWEST_BLOCKS, len(filled_blocks)):
+    blocks_with_updates = [block for block in blocks if block.body.headers]
+    idle_blocks = list(itertools.takewhile(_is_idle, reversed(blocks_with_updates)))  # the newest first
+    if not idle_blocks or len(idle_blocks) < min(_FEWEST_BLOCKS, len(blocks_with_updates)):
         return None
 
     return (

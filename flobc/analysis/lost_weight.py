@@ -41,6 +41,8 @@ _CLEAR_RISE = 0.02
 """A clear rise, as a part of a constant answer's loss. Without a class's only trainer, the loss rises by about 0.05."""
 
 Cause = Literal["low_trust", "low_score", "fault", "shortened", "late", "rule"]
+_FACTOR_CAUSES: tuple[Cause, ...] = ("low_trust", "shortened", "late", "rule")
+"""The causes that lower a share by a factor. The others reject an update."""
 _REJECTIONS: dict[Reason, Cause] = {Reason.LOW_SCORE: "low_score", Reason.FAULT: "fault"}
 _FAULTS = {
     Fault.BAD_LENGTH: "payloads of the wrong length",
@@ -100,61 +102,88 @@ class LostWeight:
     known_to_differ: tuple[str, ...]
 
 
+@dataclass(frozen=True)
+class _WeightedUpdate:
+    """The decision at ``index`` of a block, with the update's weight and share. The share has an arbitrary unit."""
+
+    index: int
+    decision: Decision
+    weight: int
+    share: float
+
+
 def count_due_sizes(params: WeightParams, body: Body) -> dict[bytes, int]:
     """Return the size with which each trainer of a block counts (AGG-W2)."""
     agreed_sizes = get_agreed_sizes(params)
-    standings = {
-        header.trainer: Standing(1, header.num_examples, agreed_sizes.get(header.trainer, 0)) for header in body.headers
+    standing_by_trainer = {
+        header.trainer: Standing(trust=1, num_examples=header.num_examples, agreed=agreed_sizes.get(header.trainer, 0))
+        for header in body.headers
     }
-    all_standings = list(standings.values())
-    return dict(zip(standings, count_sizes(params, all_standings, all_standings), strict=True))
+
+    standings = list(standing_by_trainer.values())
+    sizes = count_sizes(params, standings, active=standings)
+    return dict(zip(standing_by_trainer, sizes, strict=True))
 
 
 def read_update_shares(params: WeightParams, block: Block) -> dict[bytes, UpdateShare]:
     """Return the due and the real share of each trainer that has an update in a certified block."""
     body = block.body
     sizes = count_due_sizes(params, body)
+    all_updates = [_read_weighted_update(body, index, sizes) for index in range(len(body.decisions))]
 
-    # A block without a step states no weights. Its last pass has them, or else no rule has treated updates differently.
-    weights = []
-    shares = []
-    for index, decision in enumerate(body.decisions):
-        if decision.is_held_back:
-            weights.append(body.passes[-1].weights[index] if body.passes else sizes[decision.trainer])
-            shares.append(weights[-1] * decision.discount * decision.clip / FACTOR_ONE**2)
-        else:
-            weights.append(decision.weight)
-            shares.append(decision.share)
+    # If a trainer has several updates, the one that competed for a share counts. It is the last one in this order.
+    ranking = sorted(all_updates, key=lambda update: (update.share, update.decision.is_scored))
+    updates = {update.decision.trainer: update for update in ranking}
 
-    # Of a trainer's updates, the one that competed for a share counts.
-    ranking = sorted(range(len(shares)), key=lambda index: (shares[index], body.decisions[index].is_scored))
-    indices = {body.decisions[index].trainer: index for index in ranking}
-
-    # Only the differences between trainers change shares, so each factor is relative to its highest value in the block.
-    factors = {
-        key: _list_factors(body.decisions[index], weights[index], shares[index], sizes[key])
-        for key, index in indices.items()
-    }
-    highest = {cause: max(own[cause] for own in factors.values()) or 1 for cause in next(iter(factors.values()), ())}
-
-    total_size = sum(sizes.values())
-    total_share = sum(shares) or 1
+    factors_by_trainer = _compute_relative_factors(updates, sizes)
     needed_indices = _find_needed(body)
+    total_size = sum(sizes.values())
+    total_share = sum(update.share for update in all_updates) or 1
+
     update_shares = {}
-    for key, index in indices.items():
-        decision = body.decisions[index]
-        relative_factors = {cause: factor / highest[cause] for cause, factor in factors[key].items()}
-        lowest_factor = min(relative_factors, key=relative_factors.__getitem__)
-        cause = _REJECTIONS.get(decision.reason, lowest_factor)
-        update_shares[key] = UpdateShare(
-            due=sizes[key] / total_size,
-            real=shares[index] / total_share,
+    for trainer, update in updates.items():
+        decision = update.decision
+        factors = factors_by_trainer[trainer]
+        cause_of_lowest_factor = min(factors, key=factors.__getitem__)
+        cause = _REJECTIONS.get(decision.reason, cause_of_lowest_factor)
+
+        update_shares[trainer] = UpdateShare(
+            due=sizes[trainer] / total_size,
+            real=update.share / total_share,
             cause=cause,
-            detail=_read_detail(body, index, cause, relative_factors["shortened"]),
+            detail=_read_detail(body, update.index, cause, factors["shortened"]),
             is_opposed=decision.is_rejected and decision.score < 0,
-            is_needed=index in needed_indices,
+            is_needed=update.index in needed_indices,
         )
     return update_shares
+
+
+def _read_weighted_update(body: Body, index: int, sizes: Mapping[bytes, int]) -> _WeightedUpdate:
+    """Return an update's weight and share. If the block takes no step, return those that it would have got."""
+    decision = body.decisions[index]
+    if not decision.is_held_back:
+        return _WeightedUpdate(index, decision, decision.weight, decision.share)
+
+    # A block without a step states no weights, but its last scoring pass does. Without a pass, the size stands in.
+    weight = body.passes[-1].weights[index] if body.passes else sizes[decision.trainer]
+    share = weight * decision.discount * decision.clip / FACTOR_ONE**2
+    return _WeightedUpdate(index, decision, weight, share)
+
+
+def _compute_relative_factors(
+    updates: Mapping[bytes, _WeightedUpdate], sizes: Mapping[bytes, int]
+) -> dict[bytes, dict[Cause, float]]:
+    """Return each trainer's factors, divided by their highest values in the block.
+
+    A factor that is equally low for all trainers changes no share, so it must not appear as a cause.
+    """
+    factors_by_trainer = {trainer: _list_factors(update, sizes[trainer]) for trainer, update in updates.items()}
+
+    for cause in _FACTOR_CAUSES:
+        highest = max((factors[cause] for factors in factors_by_trainer.values()), default=0) or 1
+        for factors in factors_by_trainer.values():
+            factors[cause] /= highest
+    return factors_by_trainer
 
 
 def _find_needed(body: Body) -> set[int]:
@@ -168,29 +197,37 @@ def _find_needed(body: Body) -> set[int]:
         for validator, measurement in second.measurements.items()
         if validator in first.measurements
     ]
-    if median_low(rises) < _CLEAR_RISE:  # two quorums share a validator
+    if median_low(rises) < _CLEAR_RISE:  # never empty, because the quorums of the two passes share a validator
         return set()
     return {index for index, weight in enumerate(second.weights) if 2 * weight < first.weights[index]}
 
 
 def _compute_rise(first: Measurement, second: Measurement) -> float:
-    """Return how far the second pass's loss is above those of the parent and the first pass, in constant losses."""
-    earlier_losses = first.filled_losses or (first.parent, first.model)
-    _, loss = second.filled_losses or (second.parent, second.model)
+    """Return how much worse a validator finds the second pass's model than both the parent and the first pass's model.
 
+    The result is a part of the loss of a constant answer, or 0 if that loss is 0.
+    """
     constant_loss = abs(read_loss(second.constant))
-    return (read_loss(loss) - max(map(read_loss, earlier_losses))) / constant_loss if constant_loss else 0
+    if not constant_loss:
+        return 0
+
+    # Like the backstop, prefer the losses on the shard that common examples have filled.
+    parent_loss, first_loss = map(read_loss, first.filled_losses or (first.parent, first.model))
+    _, second_loss = map(read_loss, second.filled_losses or (second.parent, second.model))
+    return (second_loss - max(parent_loss, first_loss)) / constant_loss
 
 
-def _list_factors(decision: Decision, weight: int, share: float, size: int) -> dict[Cause, float]:
+def _list_factors(update: _WeightedUpdate, size: int) -> dict[Cause, float]:
     """Return the factors whose product is an update's share per example, in any unit (AGG-W2, AGG-32)."""
-    if not weight:
-        return {"low_trust": 0, "shortened": 0, "late": 0, "rule": 0}
+    if not update.weight:
+        return dict.fromkeys(_FACTOR_CAUSES, 0)
+
+    decision = update.decision
     return {
-        "low_trust": weight / size,
+        "low_trust": update.weight / size,
         "shortened": decision.clip,
         "late": decision.discount,
-        "rule": share / max(1, weight * decision.clip * decision.discount),
+        "rule": update.share / max(1, update.weight * decision.clip * decision.discount),
     }
 
 
@@ -213,8 +250,9 @@ def _explain(params: ChainParams, cause: Cause, detail: tuple[int, ...]) -> str:
         case "low_trust" if get_policy(params.trust).credit is None:  # a plug-in may ignore the scores
             return f"the trust policy {params.trust.policy} gave it less trust than others"
         case "low_trust":
-            validators = show_count(detail[1], "validator")
-            return f"scores lowered its trust: in a typical round, {detail[0]} of {validators} gave it a negative score"
+            num_negative, num_votes = detail
+            votes = f"{num_negative} of {show_count(num_votes, 'validator')}"
+            return f"scores lowered its trust: in a typical round, {votes} gave it a negative score"
         case "low_score":
             return "validators rejected them for their low scores"
         case "fault":
@@ -241,10 +279,12 @@ class _ShareTotals:
     details: dict[Cause, Counter[tuple[int, ...]]] = field(default_factory=lambda: defaultdict(Counter))
 
     def add(self, height: int, update: UpdateShare) -> None:
+        """Add the trainer's update in the block at this height."""
         self.last = height
         self.rounds += 1
         self.due += update.due
         self.real += update.real
+
         if update.real < _SITE_LIMIT * update.due:  # rounds with a usual share say nothing about the cause
             self.losses[update.cause] += update.due - update.real
             self.details[update.cause][update.detail] += 1
@@ -277,31 +317,36 @@ class ShareHistory:
 
     def add(self, params: ChainParams, height: int, updates: Mapping[bytes, UpdateShare]) -> None:
         """Add the result of ``read_update_shares`` for the next block, with the params that were in force for it."""
-        # Blocks do not state who has joined. A trainer counts as a newcomer if the first updates were not its own.
+        # Blocks do not state which trainers have joined. So each that appears after the first block with updates counts
+        # as a newcomer, and begins on probation.
         newcomers = updates.keys() - self._trainers if self._trainers else ()
         self._trainers.update(updates)
-        self._probations.update(dict.fromkeys(newcomers, _Probation(0, None)))
+        for trainer in newcomers:
+            self._probations[trainer] = _Probation(used=0, fault=None)
 
-        rounds = 0 if get_policy(params.trust).divides_whole else params.trust.probation_rounds
-        counted_updates = {key: self._apply_probation(key, update, rounds) for key, update in updates.items()}
+        probation_rounds = 0 if get_policy(params.trust).divides_whole else params.trust.probation_rounds
+        counted_updates = {key: self._apply_probation(key, update, probation_rounds) for key, update in updates.items()}
         self._recent.append((height, counted_updates))
 
     def _apply_probation(self, trainer: bytes, update: UpdateShare, rounds: int) -> UpdateShare:
-        """Follow a trainer's probation of this many ``rounds`` (TRUST-21), and return its update as it counts.
+        """Track a trainer's probation of this many ``rounds`` (TRUST-21), and return its update with the true cause.
 
-        Probation lowers a weight as low scores do. A newcomer is due no more than it gets. After a fault, the fault is
-        the cause.
+        In a block, probation looks like low trust. But a newcomer's probation is no loss, so it counts as if it got
+        its due share. If a fault began the probation, that fault is the cause.
         """
         if update.cause == "fault":
-            self._probations[trainer] = _Probation(0, update)
+            self._probations[trainer] = _Probation(used=0, fault=update)
             return update
 
         probation = self._probations.pop(trainer, None)
         if probation is None or probation.used >= rounds:
             return update
-        self._probations[trainer] = probation._replace(used=probation.used + 1 if update.real else 0)
 
-        if update.cause != "low_trust" or update.is_opposed:
+        used_in_a_row = probation.used + 1 if update.real else 0
+        self._probations[trainer] = probation._replace(used=used_in_a_row)
+
+        is_lowered_by_probation = update.cause == "low_trust" and not update.is_opposed
+        if not is_lowered_by_probation:
             return update
         if probation.fault is None:
             return update._replace(real=max(update.real, update.due))
@@ -313,20 +358,27 @@ class ShareHistory:
 
     def _find_below(self, limit: float) -> dict[bytes, _ShareTotals]:
         """Return the recent sums of the trainers that are needed, or kept less than ``limit`` for several rounds."""
+        return {
+            trainer: totals
+            for trainer, totals in sorted(self._sum_window().items())
+            if totals.is_needed or (totals.kept < limit and totals.lost_rounds >= FEWEST_BLOCKS)
+        }
+
+    def _sum_window(self) -> dict[bytes, _ShareTotals]:
+        """Return each trainer's sums over the blocks at the last ``WINDOW`` heights."""
+        if not self._recent:
+            return {}
+        newest_height, _ = self._recent[-1]
+
         totals: dict[bytes, _ShareTotals] = {}
         for height, updates in self._recent:
-            if height <= self._recent[-1][0] - WINDOW:  # pruned blocks leave gaps
+            if height <= newest_height - WINDOW:  # pruned blocks leave gaps, so older blocks may still be here
                 continue
-            for key, update in updates.items():
-                if key not in totals:
-                    totals[key] = _ShareTotals(height)
-                totals[key].add(height, update)
-
-        return {
-            key: own
-            for key, own in sorted(totals.items())
-            if own.is_needed or (own.kept < limit and own.lost_rounds >= FEWEST_BLOCKS)
-        }
+            for trainer, update in updates.items():
+                if trainer not in totals:
+                    totals[trainer] = _ShareTotals(first=height)
+                totals[trainer].add(height, update)
+        return totals
 
 
 class SiteShareHistory(ShareHistory):
@@ -338,8 +390,9 @@ class SiteShareHistory(ShareHistory):
         self._worst: dict[bytes, _ShareTotals] = {}
 
     def add(self, params: ChainParams, height: int, updates: Mapping[bytes, UpdateShare]) -> None:
-        """Add the next block, as in ``ShareHistory``."""
+        """Add the next block, and remember each site's recent sums if they show its largest loss so far."""
         super().add(params, height, updates)
+
         self._current = self._find_below(_SITE_LIMIT)
         for key, totals in self._current.items():
             if key not in self._worst or totals.lost_rounds >= self._worst[key].lost_rounds:
@@ -347,7 +400,7 @@ class SiteShareHistory(ShareHistory):
 
     def find_losses(self, params: ChainParams) -> dict[bytes, LostWeight]:
         """Return the sites that are losing weight, and the worst ``WINDOW`` blocks of those that did so earlier."""
-        # For a site that is named already, an earlier loss leaves nothing to do.
+        # If a site is known to differ by now, its earlier loss calls for no action.
         earlier = {key: totals for key, totals in self._worst.items() if key not in params.scoring.known_to_differ}
         return {
             key: _describe_loss(params, key, totals, has_ended=key not in self._current)
@@ -356,12 +409,13 @@ class SiteShareHistory(ShareHistory):
 
 
 def _describe_loss(params: ChainParams, trainer: bytes, totals: _ShareTotals, *, has_ended: bool = False) -> LostWeight:
-    """Return a trainer's loss with its main cause, and whom to name under the chain's newest ``params``."""
+    """Return a trainer's loss with its main cause. ``params``, the newest ones, decide the advice."""
     cause = max(totals.losses, key=totals.losses.__getitem__)
     if cause == "low_trust" and totals.is_needed:
         explanation = _NEEDED
     else:
-        explanation = _explain(params, cause, median_low(totals.details[cause].elements()))
+        typical_detail = median_low(totals.details[cause].elements())
+        explanation = _explain(params, cause, typical_detail)
 
     named_trainers = params.scoring.known_to_differ
     can_be_named = is_trust_by_evidence(params) and trainer not in named_trainers

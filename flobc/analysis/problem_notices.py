@@ -165,11 +165,16 @@ class Notice:
 
 
 def _propose_naming(trainers: Sequence[bytes], annotations: Annotations) -> str:
-    """Return how to name these trainers as known to differ, in the form that the reader's kind of chain accepts."""
+    """Return a sentence that says how to name these trainers as known to differ.
+
+    A run or a study must be started again with the option. Any other chain can be reconfigured.
+    """
     condition = "If you trust this trainer and its data is only unusual"
     names = {key: annotations.names.get(key, key.hex()) for key in trainers}
+
     if annotations.is_run or annotations.study is not None:
-        labels = {site.trainer: site.name for site in annotations.sites}  # a run takes them as the data spells them
+        # A run's option takes a site's label from the data, which may differ from its trainer's name.
+        labels = {site.trainer: site.name for site in annotations.sites}
         value = shlex.quote(",".join(labels.get(key, name) for key, name in names.items()))
         return f"{condition}, start a new run or study with --known-to-differ {value}."
 
@@ -197,13 +202,14 @@ def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
 
 
 def _read_large_claims(params: WeightParams, block: Block) -> dict[bytes, int]:
-    """Return the claimed sizes that are far above what counts, by trainer."""
+    """Return each trainer's claimed number of examples, if that is far above the size with which it counts."""
     if params.weight_by != "examples":
         return {}
 
-    agreed = get_agreed_sizes(params)
+    agreed_sizes = get_agreed_sizes(params)
     counted_sizes = count_due_sizes(params, block.body)
-    claims = {header.trainer: header.num_examples for header in block.body.headers if header.trainer not in agreed}
+    headers = block.body.headers
+    claims = {header.trainer: header.num_examples for header in headers if header.trainer not in agreed_sizes}
     return {key: claim for key, claim in claims.items() if claim > _LARGE_CLAIM * counted_sizes[key]}
 
 
@@ -357,8 +363,14 @@ def _build_lost_weight_notice(loss: LostWeight) -> Notice:
         f"The updates of {{}} got {loss.kept:.0%} of the weight that its size would give in the rounds {loss.first} to "
         f"{loss.last}, because {loss.explanation}. {_LOST_WEIGHT_ADVICE[loss.cause]}"
     )
-    known_to_differ = tuple(map(bytes.fromhex, loss.known_to_differ))
-    return Notice("lost_weight", loss.cause, (bytes.fromhex(loss.trainer),), sentences, known_to_differ, loss.has_ended)
+    return Notice(
+        kind="lost_weight",
+        cause=loss.cause,
+        parties=(bytes.fromhex(loss.trainer),),
+        sentences=sentences,
+        known_to_differ=tuple(map(bytes.fromhex, loss.known_to_differ)),
+        has_ended=loss.has_ended,
+    )
 
 
 def list_site_notices(table: SiteTable | None) -> list[Notice]:

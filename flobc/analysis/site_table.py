@@ -330,7 +330,13 @@ class SiteTotals:
     def _diagnose(
         self, site: SiteNodes, weights: Mapping[str, int], with_lost_weight: Container[bytes]
     ) -> Finding | None:
-        """Return the most important finding about a site, or None. ``weights`` are those of ``_keeps_lagging``."""
+        """Return the most important finding about a site, or None.
+
+        Args:
+            site: The site's trainer and validator.
+            weights: The size of each validator's site, by the validator's key in hexadecimal.
+            with_lost_weight: The keys of the trainers that have lost weight.
+        """
         if site.validator is not None and self._keeps_lagging(site.validator.hex(), weights):
             return "misfit"
         if site.validator is not None and self._starts_long(site.trainer.hex()):

@@ -54,17 +54,19 @@ class StalledRound:
     def describe(self) -> str:
         """Return what the round lacks, as a clause."""
         if self.num_attending < self.num_needed:
-            lack = f"of {self.num_attending} of its {show_count(self.num_due, 'trainer')}, but needs {self.num_needed}"
-            clause = f"round {self.height} has updates {lack} (--min-attendance)"
+            attending = f"{self.num_attending} of its {show_count(self.num_due, 'trainer')}"
+            clause = f"round {self.height} has updates of {attending}, but needs {self.num_needed} (--min-attendance)"
         else:
             updates = show_count(self.num_updates, "update")
             clause = f"round {self.height} has {updates}, but needs {self.min_updates} (--min-updates)"
+
         if not self.missing:
             return clause
 
         names = ", ".join(self.missing[:_MAX_NAMED])
-        num_unnamed = len(self.missing) - _MAX_NAMED
-        return f"{clause}, and waits for {names}" + (f" and {num_unnamed} more" if num_unnamed > 0 else "")
+        if len(self.missing) > _MAX_NAMED:
+            names += f" and {len(self.missing) - _MAX_NAMED} more"
+        return f"{clause}, and waits for {names}"
 
 
 def find_stalled_round(state: ChainState) -> StalledRound | None:
