@@ -316,7 +316,10 @@ def _give_vectors(
     vectors: dict[bytes, Vector],
     console: Console,
 ) -> None:
-    """Leave the first vectors that the proposals lack with the site, whose validator sends them to the others."""
+    """Hand the site the first vectors that are too large for the proposals, so that its validator can send them.
+
+    Warn if the site cannot do that in every proposed study. ``vectors`` are keyed by their digests.
+    """
     if not vectors:
         return
 
@@ -325,17 +328,17 @@ def _give_vectors(
             SiteFiles(location.root).submit("proposals", name_given_vector(digest), encode_model(vector))
 
     has_address = any(card.name == overview.name and card.address for card in overview.federation.newest.cards)
-    without_site = [each.name for each in proposals if overview.name not in each.trainers]
+    studies_without_site = [proposal.name for proposal in proposals if overview.name not in proposal.trainers]
     if location.root is None or not has_address:
         console.warn(
             "The first model is too large for a proposal, and no validator gets it from here, so a study begins only "
             "if one builds exactly the same bytes. To be sure, propose it with --dir at a site that validates."
         )
-    elif without_site:
+    elif studies_without_site:
         console.warn(
             f"The first model is too large for a proposal, and {overview.name} has no validator in "
-            f"{', '.join(without_site)} to send it. That study begins only if a validator builds exactly the same "
-            "bytes. If none does, stop it, and propose it on its own at a site that validates in it."
+            f"{', '.join(studies_without_site)} to send it. That study begins only if a validator builds exactly the "
+            "same bytes. If none does, stop it, and propose it on its own at a site that validates in it."
         )
 
 
@@ -389,19 +392,24 @@ def _require_room(overview: Overview, name: str, proposals: list[Proposal]) -> N
 def _find_origin(client: SiteClient, overview: Overview, start_from: Path, root: Path | None) -> Origin:
     """Return the model that ``--start-from`` names: the one at this path, or else that of the study with this name.
 
-    Of a study whose chain stands still, it is the last certified model. This needs the site's directory ``root``.
+    If the study's chain is stalled, its last certified model is exported. This needs the site's directory ``root``.
     """
     federation_id = overview.federation.id
     if start_from.exists():
-        origin = load_origin(start_from / MODEL if is_study_folder(start_from) else start_from, federation_id)
-        trained_in = overview.find_study(origin.study.proposal.name) if origin.study else None
-        return dataclasses.replace(origin, is_delivered=trained_in is None or trained_in.model == origin.digest)
+        model_path = start_from / MODEL if is_study_folder(start_from) else start_from
+        origin = load_origin(model_path, federation_id)
+
+        source_study = overview.find_study(origin.study.proposal.name) if origin.study else None
+        is_delivered = source_study is None or source_study.model == origin.digest
+        return dataclasses.replace(origin, is_delivered=is_delivered)
 
     view = find_study(overview, start_from.name)
-    if not view.files and view.stage == "running" and view.progress is not None and view.progress.is_stalled:
+    is_stalled = view.stage == "running" and view.progress is not None and view.progress.is_stalled
+    if is_stalled and not view.files:
         if root is None:
             raise UsageError(f"A site's release cannot export the last model of {view.name}; use a site with --dir.")
-        return dataclasses.replace(load_origin(export_last_model(root, view), federation_id), is_delivered=False)
+        origin = load_origin(export_last_model(root, view), federation_id)
+        return dataclasses.replace(origin, is_delivered=False)
 
     if not view.files:
         raise UsageError(f"{overview.name} has no model of {view.name}; propose this at a site that has finished it.")

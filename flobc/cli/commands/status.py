@@ -120,13 +120,18 @@ def status(location: ChainLocation, console: Console) -> None:
 
 
 def describe_stall(reader: ChainReader, path: Path | None) -> dict[str, object]:
-    """Return as JSON data for which trainers a running system's round waits after its deadline; nothing if for none."""
+    """Return JSON data that says what a stalled round waits for.
+
+    The data is empty if the round is not stalled, or if ``path`` is not a running system of ``flobc up``.
+    """
     if path is None or not is_system_directory(path) or not is_served(path):
         return {}
+
     from flobc.ops.open_round import read_open_round  # noqa: PLC0415 - loads the Kafka client
 
     try:
-        stalled_round = find_stalled_round(read_open_round(load_plan(path).kafka, read_newest_state(reader)))
+        state = read_open_round(load_plan(path).kafka, read_newest_state(reader))
+        stalled_round = find_stalled_round(state)
     except FlobcError as error:
         Console().warn(f"The open round is not shown: {error}")
         return {}
@@ -141,10 +146,14 @@ def describe_tolerance(reader: ChainReader, path: Path | None) -> dict[str, obje
     is_iid = False
     unused_by = []
     if path is not None and is_run_directory(path):
-        # Other tasks may divide their data themselves, and so may the parties of a genesis that does not run here.
+        # The stored partition is only known to hold for a shipped task whose chain runs here. Other tasks, and the
+        # parties of a genesis that runs elsewhere, may divide the data themselves.
         is_divided_here = is_shipped(genesis.task) and (reader.height > 0 or is_system_directory(path))
         is_iid = is_divided_here and load_settings(path, genesis.params).validator_partition in IID_SCHEMES
+
+        # A validator that cannot use the common examples leaves a warning file in its folder.
         unused_by = sorted(file.parent.name for file in path.glob(f"nodes/*/{COMMON_EXAMPLES_WARNING_FILE}"))
+
     if unused_by:
         data["common_examples_unused_by"] = unused_by
 

@@ -47,15 +47,7 @@ def continue_chain(
 
     with closing(location.open()) as reader:
         continuation = build_continuation(reader)
-    if continuation.genesis.params.privacy.noise and not new_privacy_budget:
-        raise UsageError(
-            "A new chain counts each trainer's epsilon from 0, so its model would have spent more than it states; "
-            "note the spent epsilon that flobc verify prints, and accept this with --new-privacy-budget."
-        )
-    if location.release.name is not None:
-        _require_standstill(location, continuation.height)
-    if continuation.num_left:
-        console.warn(f"{show_count(continuation.num_left, 'trainer')} had left, but the new chain waits for all")
+    _check_continuation(location, continuation, new_privacy_budget, console)
 
     if out is not None:
         write_continuation(out, continuation)
@@ -78,12 +70,30 @@ def continue_chain(
 
 
 def _validate_options(location: ChainLocation, out: Path | None, chart: str | None) -> None:
+    """Raise UsageError if ``--out`` or ``--chart`` does not suit this kind of chain, or ``--out`` is in use."""
     if location.release.name is None and chart is not None:
         raise UsageError("--chart is only for a release on Kubernetes; leave it out, or give --release NAME.")
     if location.release.name is None and out is None:
         raise UsageError("The new chain needs a directory; give --out DIR.")
     if out is not None and out.exists() and (not out.is_dir() or any(out.iterdir())):
         raise UsageError(f"{out} exists and is not an empty directory; choose another --out.")
+
+
+def _check_continuation(
+    location: ChainLocation, continuation: Continuation, new_privacy_budget: bool, console: Console
+) -> None:
+    """Raise UsageError if the chain must not be continued like this, and warn if some of its trainers have left."""
+    if continuation.genesis.params.privacy.noise and not new_privacy_budget:
+        raise UsageError(
+            "A new chain counts each trainer's epsilon from 0, so its model would have spent more than it states; "
+            "note the spent epsilon that flobc verify prints, and accept this with --new-privacy-budget."
+        )
+
+    if location.release.name is not None:
+        _require_standstill(location, continuation.height)
+
+    if continuation.num_left:
+        console.warn(f"{show_count(continuation.num_left, 'trainer')} had left, but the new chain waits for all")
 
 
 def _require_standstill(location: ChainLocation, height: int) -> None:

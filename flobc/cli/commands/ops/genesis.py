@@ -98,20 +98,30 @@ def genesis(
 
 
 def _report_chain(settings: ResolvedSettings, root: Path, console: Console) -> None:
+    """Print the new chain's id, where its files are, and what its settings protect against."""
     new_genesis = load_genesis(root)
+    params = new_genesis.params
     chain_id = get_chain_id(new_genesis).hex()
-    influence = describe_influence(new_genesis.params, new_genesis.trainers)
-    has_common = bool(new_genesis.common_examples)
-    tolerance = describe_liar_tolerance(new_genesis.params, settings.validators, has_common_examples=has_common)
-    counts = {"trainers": settings.trainers, "validators": settings.validators}
+    has_common_examples = bool(new_genesis.common_examples)
+    influence = describe_influence(params, new_genesis.trainers)
+    tolerance = describe_liar_tolerance(params, settings.validators, has_common_examples=has_common_examples)
+
     hint = (
         f"The chain's genesis is in {root}. The nodes' secret keys are in {root / 'nodes'}; keep a copy of them in a "
         f"safe place. Influence on the model: {influence}. With these settings, {tolerance}. "
-        f"Codec: {describe_codec(load_settings(root, new_genesis.params))}."
+        f"Codec: {describe_codec(load_settings(root, params))}."
     )
-    if has_common:
+    if has_common_examples:
         hint += f" Each validator needs {root / FILE_NAME} beside its copy of the genesis."
-    data = {"directory": str(root), "chain": chain_id, **counts, "influence": influence, "liar_tolerance": tolerance}
+
+    data = {
+        "directory": str(root),
+        "chain": chain_id,
+        "trainers": settings.trainers,
+        "validators": settings.validators,
+        "influence": influence,
+        "liar_tolerance": tolerance,
+    }
     console.answer(data, chain_id, hint=hint)
 
 

@@ -154,8 +154,8 @@ def _find_trainers(state: ChainState, given: str) -> list[bytes]:
         return []
 
     node_names = get_names(state.genesis, state.core)
-    keys = {name: key for key, name in node_names.items() if key in state.core.trainers}
-    return [keys.get(item) or _TRAINER.read("--known-to-differ", item) for item in given.split(",")]
+    key_by_name = {name: key for key, name in node_names.items() if key in state.core.trainers}
+    return [key_by_name.get(item) or _TRAINER.read("--known-to-differ", item) for item in given.split(",")]
 
 
 def choose_training(
