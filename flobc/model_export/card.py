@@ -251,18 +251,20 @@ def _describe_trainers(reader: ChainReader, height: int, annotations: Annotation
 
 
 def _describe_rounds(reader: ChainReader, height: int, annotations: Annotations) -> str:
-    """Return a table of in how many of the stored rounds up to this height each trainer was."""
+    """Return a Markdown table that counts each trainer's rounds up to this height, or "" if no round is stored."""
     labels = _label_nodes(annotations)
     trainers, num_rounds = read_trainer_rounds(reader, height, lambda key: labels.get(key, f"`{key.hex()}`"))
     if not num_rounds:
         return ""
 
     rows = [(trainer.name, str(trainer.rounds)) for trainer in trainers[:_MAX_TRAINERS]]
-    stored = "" if num_rounds == height else " stored"
-    paragraphs = ["\n".join(build_table(("trainer", f"rounds with its update, of {num_rounds}{stored}"), rows))]
-    if others := trainers[_MAX_TRAINERS:]:
-        paragraphs.append(f"Not listed: {describe_others(others)} rounds. `flobc verify --json` lists all.")
-    return "\n\n".join(paragraphs)
+    total = str(num_rounds) if num_rounds == height else f"{num_rounds} stored"
+    table = "\n".join(build_table(("trainer", f"rounds with its update, of {total}"), rows))
+
+    unlisted_trainers = trainers[_MAX_TRAINERS:]
+    if not unlisted_trainers:
+        return table
+    return f"{table}\n\nNot listed: {describe_others(unlisted_trainers)} rounds. `flobc verify --json` lists all."
 
 
 def _describe_privacy(reader: ChainReader) -> str:

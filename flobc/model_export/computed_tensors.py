@@ -10,7 +10,9 @@ from flobc.learning.task_api.task import Task, compute_tensor_digest
 
 
 def list_replacements(reader: ChainReader, task: Task) -> list[Replacement]:
-    """Return the tensors that a task's files must get from the chain. There are none on the machine that made it.
+    """Return the chain's bytes for each computed tensor that the task rounds differently on this machine.
+
+    There are none on the machine that created the chain.
 
     Raises:
         DataError: The chain's computed tensors are needed, but missing or damaged.
@@ -20,9 +22,11 @@ def list_replacements(reader: ChainReader, task: Task) -> list[Replacement]:
     if not model.stored_tensors:
         return []
 
-    built = {tensor.name: tensor for tensor in task.model_info().tensors if tensor.values}
+    own_tensors = {tensor.name: tensor for tensor in task.model_info().tensors if tensor.values}
     differing_names = {
-        each.name for each in model.stored_tensors if each.name in built and built[each.name].digest != each.digest
+        tensor.name
+        for tensor in model.stored_tensors
+        if tensor.name in own_tensors and own_tensors[tensor.name].digest != tensor.digest
     }
     if not differing_names:
         return []
@@ -41,11 +45,11 @@ def list_replacements(reader: ChainReader, task: Task) -> list[Replacement]:
         if compute_tensor_digest(tensor.dtype, tensor.shape, values) != tensor.digest:
             raise DataError(f"The frozen tensor {tensor.name} in {reader.name} is damaged; choose another copy.")
 
-        own = built[tensor.name]
-        if not are_values_close(tensor, values, own.values):
+        own_tensor = own_tensors[tensor.name]
+        if not are_values_close(tensor, values, own_tensor.values):
             raise UsageError(
                 f"The frozen tensor {tensor.name} of {task.name} has other values here than on the chain; use the "
                 "weights with which the chain was created."
             )
-        replacements.append(Replacement(own.digest, values))
+        replacements.append(Replacement(own_tensor.digest, values))
     return replacements

@@ -215,7 +215,7 @@ def export_folder(
 
 
 def _save_with_task(reader: ChainReader, model: Vector, task: Task, folder: Path) -> None:
-    """Let a task that can export write its folder, and give that the chain's bytes of the computed tensors."""
+    """Let the task write the model's folder, and then overwrite its computed tensors with the chain's bytes."""
     assert has_capability(task, ExportableTask)
     task.save_folder(model, reader.genesis.model, folder)
 

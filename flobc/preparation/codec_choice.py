@@ -95,4 +95,5 @@ def is_convolutional(model: ModelSpec) -> bool:
     entries of ``sparse``.
     """
     kernels = [tensor for tensor in model.tensors if tensor.kind == "train" and len(tensor.shape) >= 4]
-    return 10 * sum(prod(tensor.shape) for tensor in kernels) >= 9 * model.count("train")
+    kernel_parameters = sum(prod(tensor.shape) for tensor in kernels)
+    return 10 * kernel_parameters >= 9 * model.count("train")

@@ -205,18 +205,18 @@ def get_groups(shards: Sequence[Examples]) -> list[list[str]]:
 
 def warn_of_small_shards(shards: Shards, genesis: Genesis) -> None:
     """Warn if the model has BatchNorm, and a trainer or a validator has too few examples for it."""
-    sizes = {
-        f"{part} shard {index}": len(rows)
-        for part, group in (("training", shards.trainers), ("validation", shards.validators))
-        if isinstance(group, LazyShards)
-        for index, rows in enumerate(group.rows)
-    }
+    sizes = {}
+    for purpose, node_shards in (("training", shards.trainers), ("validation", shards.validators)):
+        if isinstance(node_shards, LazyShards):
+            for index, rows in enumerate(node_shards.rows):
+                sizes[f"{purpose} shard {index}"] = len(rows)
+
     if warning := describe_small_shards((tensor.kind for tensor in genesis.model.tensors), sizes):
         logger.warning("%s", warning)
 
 
 def describe_own_small_shards(task: Task, genesis: Genesis, shards: Mapping[str, Examples]) -> str | None:
-    """Return the warning of ``warn_of_small_shards`` for one node's shards, which are given by name, or None."""
+    """Return a warning if one of a node's own ``shards``, given by name, is too small for BatchNorm, or else None."""
     if has_capability(task, PartitionedTask):  # its one example stands for a whole partition
         return None
     sizes = {name: len(shard) for name, shard in shards.items()}
@@ -271,18 +271,23 @@ def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards, gene
 def _advise_on_sites(settings: ResolvedSettings, shards: Shards) -> str | None:
     """Return a clause that proposes ``--known-to-differ``, if each trainer is one site and some site is unusual."""
     groups = get_groups(shards.trainers)
-    if not is_trust_by_evidence(settings.params) or not groups or any(len(names) != 1 for names in groups):
+    is_each_trainer_a_site = bool(groups) and all(len(names) == 1 for names in groups)
+    if not is_trust_by_evidence(settings.params) or not is_each_trainer_a_site:
         return None
 
     assert isinstance(shards.trainers, LazyShards)
     assert shards.splits is not None
-    rows = {name: shard_rows for (name,), shard_rows in zip(groups, shards.trainers.rows, strict=True)}
-    clauses = find_unusual_sites(compute_site_statistics(shards.splits.train, rows))
+    rows_by_site = {name: rows for (name,), rows in zip(groups, shards.trainers.rows, strict=True)}
+    clauses = find_unusual_sites(compute_site_statistics(shards.splits.train, rows_by_site))
 
-    # A site's name may contain commas.
-    option_parts = {part.strip() for part in settings.known_to_differ.split(",")}
-    named_sites = [name for name in rows if option_parts.issuperset(part.strip() for part in name.split(","))]
+    # The option separates names with commas, but a name may contain some. So a site is named if all its parts are.
+    option_parts = _split_at_commas(settings.known_to_differ)
+    named_sites = [name for name in rows_by_site if _split_at_commas(name) <= option_parts]
     return advise_known_to_differ(clauses, named_sites)
+
+
+def _split_at_commas(text: str) -> set[str]:
+    return {part.strip() for part in text.split(",")}
 
 
 def _describe_groups(role: str, shards: Sequence[Examples]) -> list[str]:
@@ -410,6 +415,7 @@ def find_common_examples(
         UsageError: If the examples cannot be read, lack a class of ``splits``, or have no classes although the user
             asked for them.
     """
+    # If only the task suggests common examples, and not the user, the chain may do without them.
     is_suggested = origin is None and settings.sources.get("common_examples") == TASK
     origin = origin or settings.common_examples
     if origin == NO_COMMON_EXAMPLES or settings.params.scoring.mode != "joint":
@@ -442,7 +448,7 @@ def _load_pool(origin: str, settings: ResolvedSettings, task: Task, splits: Spli
     """Return the examples from which the common ones are chosen."""
     source = find_source(settings.data_directory, settings.seed)
     if origin == FROM_DATA:
-        # Not the validation data: whoever trained on them would learn what validators measure with.
+        # Common examples are public, so they must not come from the validation data, with which validators measure.
         return (splits or task.load(source)).train
 
     # The working directory comes first, because the user has typed this path there.

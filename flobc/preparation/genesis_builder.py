@@ -425,9 +425,15 @@ def is_same_first_model(received: Vector, built: Vector, spec: ModelSpec) -> boo
 
 
 def list_first_vectors(task: Task, genesis: Genesis, initial_model: Vector) -> dict[bytes, Vector]:
-    """Return the first model by its digest, and also the chain's computed tensors if the task has the same bytes."""
+    """Return the vectors that a genesis names and that this machine can supply, by their digests.
+
+    These are the first model, and the packed computed tensors if the task computes exactly the chain's bytes.
+    """
     vectors = {genesis.initial_model: initial_model}
-    computed = pack_computed(task.model_info()) if genesis.computed_tensors else None
+    if not genesis.computed_tensors:
+        return vectors
+
+    computed = pack_computed(task.model_info())
     if computed is not None and compute_model_digest(computed, genesis.model.chunk_size) == genesis.computed_tensors:
         vectors[genesis.computed_tensors] = computed
     return vectors

@@ -63,30 +63,32 @@ def compute_site_statistics(examples: Examples, rows: Mapping[str, Indices]) -> 
 
     features = examples.features
     if not isinstance(features, np.ndarray) or features.dtype.kind != "f":
-        features = np.empty((len(examples), 0))
+        features = np.empty((len(examples), 0))  # no inputs to compare
 
-    # The values of a category, such as a site's own wards, differ by nature.
+    # Inputs of only 0 and 1 are left out. They may encode categories, such as a site's own wards, which always differ.
     sample = _sample_inputs(features, np.arange(len(features)))
-    is_number = ~((sample == 0) | (sample == 1)).all(axis=0)
+    is_binary = ((sample == 0) | (sample == 1)).all(axis=0)
 
     statistics = {}
     for name, site_rows in rows.items():
         class_counts = np.zeros(0) if classes is None else np.bincount(classes[site_rows], minlength=classes.max() + 1)
-        inputs = _sample_inputs(features, site_rows)[:, is_number]
+        inputs = _sample_inputs(features, site_rows)[:, ~is_binary]
         statistics[name] = SiteStatistics(
-            len(site_rows), class_counts.astype(np.float64), inputs.mean(axis=0), inputs.std(axis=0)
+            examples=len(site_rows),
+            class_counts=class_counts.astype(np.float64),
+            means=inputs.mean(axis=0),
+            deviations=inputs.std(axis=0),
         )
     return statistics
 
 
 def find_unusual_sites(sites: Mapping[str, SiteStatistics]) -> dict[str, str]:
-    """Return by name a clause on how each unusual site differs from all others.
+    """Return a clause for each unusual site, by its name, that says how it differs from all others.
 
-    Unusual sites are fewer than half of all. If more differ, the result is empty, because to name them all would leave
-    the model without protection.
+    The result is empty if half of the sites or more differ, because naming them all would leave the model without
+    protection.
     """
     compared_sites = {name: site for name, site in sites.items() if site.examples >= _FEWEST_EXAMPLES}
-
     total_counts = np.sum([site.class_counts for site in compared_sites.values()], axis=0)
 
     clauses = {}
@@ -124,6 +126,7 @@ def _sample_inputs(features: npt.NDArray[Any], rows: Indices) -> npt.NDArray[np.
 
 
 def _has_own_classes(counts: npt.NDArray[np.float64], other_counts: npt.NDArray[np.float64]) -> bool:
+    """Return whether at least ``_OWN_CLASS_SHARE`` of a site's examples have classes that the others hardly have."""
     if not (counts.any() and other_counts.any()):
         return False
 
@@ -138,11 +141,14 @@ def _has_far_inputs(site: SiteStatistics, others: Iterable[SiteStatistics]) -> b
     is_rescaled = is_shifted.copy()
     for other in others:
         smaller, larger = np.sort([site.deviations, other.deviations], axis=0)
-        pooled = np.sqrt((smaller**2 + larger**2) / 2)
-        # Two constants, such as each site's number, differ by nature.
-        is_shifted &= (pooled > 0) & (np.abs(site.means - other.means) > _FAR_DEVIATIONS * pooled)
+        pooled_deviations = np.sqrt((smaller**2 + larger**2) / 2)
+        distances = np.abs(site.means - other.means)
+
+        # An input that is constant at both sites, such as the site's number, does not count as shifted.
+        is_shifted &= (pooled_deviations > 0) & (distances > _FAR_DEVIATIONS * pooled_deviations)
         is_rescaled &= larger > _FAR_SCALE_RATIO * smaller
 
-        if not is_shifted.any() and is_rescaled.sum() <= max(1, _RESCALED_SHARE * len(is_rescaled)):
+        has_many_rescaled = is_rescaled.sum() > max(1, _RESCALED_SHARE * len(is_rescaled))
+        if not (is_shifted.any() or has_many_rescaled):
             return False
     return True

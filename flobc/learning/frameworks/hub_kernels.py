@@ -13,7 +13,8 @@ def disable_hub_kernels() -> None:
     # transformers would fetch kernels when a model on a GPU enters training mode.
     os.environ.setdefault("USE_HUB_KERNELS", "0")
 
-    # bitsandbytes fetches one at its import on some CPUs, and has no switch. It does without if a local copy fails to
-    # load, and then warns. FLoBC never uses this kernel, because layers that compute with it cannot be trained.
+    # On some CPUs, bitsandbytes fetches a kernel when it is imported, and has no option against that. So it is pointed
+    # to a local copy that cannot load. It then continues without the kernel, and its warning is silenced. FLoBC never
+    # uses this kernel, because layers that compute with it cannot be trained.
     os.environ.setdefault("LOCAL_KERNELS", f"{_QUANTIZATION_KERNEL}={os.devnull}")
     logging.getLogger("bitsandbytes.backends.cpu.ops").setLevel(logging.ERROR)

@@ -208,7 +208,10 @@ def _round(values: Vector, dtype: str) -> bytes:
 
 
 def replace_tensors(stream: IO[bytes], replacements: Iterable[Replacement]) -> None:
-    """Overwrite tensors in a valid safetensors file, which is open at its start for reading and writing."""
+    """Overwrite each tensor of a safetensors file whose digest has a replacement.
+
+    The file must be valid, and open at its start for reading and writing.
+    """
     values_by_digest = dict(replacements)
     if not values_by_digest:  # hashing would read the whole file for nothing
         return

@@ -68,13 +68,18 @@ class CommonExamples:
 
 
 def has_classes(examples: Examples) -> bool:
-    """Return whether each example has one of at least two classes, unlike a number, a mask or a sequence."""
-    if not len(examples) or (isinstance(examples, DatasetExamples) and not examples.has_single_labels()):
+    """Return whether the labels are classes, at least two of them, and not real numbers, masks or sequences."""
+    if not len(examples):
+        return False
+    if isinstance(examples, DatasetExamples) and not examples.has_single_labels():
         return False
 
     labels = examples.labels
-    if labels[0].size != 1 or (labels.dtype.kind == "f" and not np.isin(labels, (0, 1)).all()):
+    if labels[0].size != 1:
         return False
+    if labels.dtype.kind == "f" and not np.isin(labels, (0, 1)).all():  # floats are classes only as yes or no
+        return False
+
     # Whole numbers that hardly repeat are targets, such as prices. As classes, all their examples would become common.
     return 2 <= len(np.unique(labels)) <= len(labels) // 2
 
@@ -84,7 +89,9 @@ def choose_common_rows(pool: Examples, seed: int) -> Indices:
     # NumPy promises the same numbers in later releases only for RandomState, and a resumed run chooses again.
     shuffled_rows = np.random.RandomState(seed % 2**32).permutation(len(pool))
     labels = pool.labels.ravel()[shuffled_rows]
-    return np.sort(np.concatenate([shuffled_rows[labels == label][:EXAMPLES_PER_CLASS] for label in np.unique(labels)]))
+
+    rows_by_class = [shuffled_rows[labels == label][:EXAMPLES_PER_CLASS] for label in np.unique(labels)]
+    return np.sort(np.concatenate(rows_by_class))
 
 
 def build_common_examples(pool: Examples, seed: int) -> CommonExamples:
@@ -107,8 +114,10 @@ def build_common_examples(pool: Examples, seed: int) -> CommonExamples:
             "Common examples need at least two classes, and twice as many examples as classes, but these labels are "
             "not such classes; leave --common-examples out."
         )
+
     _, counts = np.unique(pool.labels, return_counts=True)
-    return CommonExamples(read_arrays(pool[choose_common_rows(pool, seed)]), counts.astype(np.int64))
+    chosen_examples = read_arrays(pool[choose_common_rows(pool, seed)])
+    return CommonExamples(chosen_examples, counts.astype(np.int64))
 
 
 def read_arrays(examples: Examples) -> Examples:
@@ -133,13 +142,14 @@ def decode_common_examples(data: bytes) -> CommonExamples:
     """
     try:
         with np.lib.npyio.NpzFile(io.BytesIO(data), allow_pickle=False) as archive:
-            features = {name.removeprefix(_FEATURES): archive[name] for name in archive if name.startswith(_FEATURES)}
-            common = CommonExamples(Examples(features.get("", features), archive["labels"]), archive["counts"])
+            arrays = {name.removeprefix(_FEATURES): archive[name] for name in archive if name.startswith(_FEATURES)}
+            features = arrays.get("", arrays)  # a model's only input has no name
+            common = CommonExamples(Examples(features, archive["labels"]), archive["counts"])
     except _NPZ_ERRORS as error:
         raise DataError(f"The common examples are damaged ({error}).") from error
 
     counts = common.counts
     has_shares = counts.dtype == np.int64 and counts.shape == common.classes.shape and (counts > 0).all()
-    if not (features and len(counts) and has_shares and common.examples.labels.size == len(common.examples)):
+    if not (arrays and len(counts) and has_shares and common.examples.labels.size == len(common.examples)):
         raise DataError("The common examples are damaged (they need inputs, one label each, and a share per class).")
     return common

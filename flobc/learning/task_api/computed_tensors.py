@@ -74,10 +74,12 @@ def pack_computed(info: ModelInfo) -> Vector | None:
 
     The vector is float32 of shape (stored_size,), but only its bytes have a meaning.
     """
-    parts = [
-        tensor.values.ljust(count_padded_bytes(len(tensor.values)), b"\0") for tensor in info.tensors if tensor.values
-    ]
-    return np.frombuffer(b"".join(parts), "<f4") if parts else None
+    stored_values = [tensor.values for tensor in info.tensors if tensor.values]
+    if not stored_values:
+        return None
+
+    padded_values = [values.ljust(count_padded_bytes(len(values)), b"\0") for values in stored_values]
+    return np.frombuffer(b"".join(padded_values), "<f4")
 
 
 def unpack_computed(model: ModelSpec, vector: Vector) -> Iterator[tuple[TensorSpec, bytes]]:

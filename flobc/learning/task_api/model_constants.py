@@ -113,15 +113,18 @@ def has_outputs(constants: Mapping[str, bytes]) -> bool:
 def describe_uncompared(own: Mapping[str, bytes], agreed: Mapping[str, bytes], reason: str = "") -> str | None:
     """Return a note if a script's outputs cannot all be compared with the ``agreed`` ones; otherwise None.
 
-    ``reason`` says why the script has left out some of its ``own``, if it has.
+    Args:
+        own: Each constant at this site, by name.
+        agreed: The same for the chain's model.
+        reason: Why the script has left out some of its outputs, if it has.
     """
-    shares_none = not any(name.startswith(_OUTPUTS) and name in agreed for name in own)
-    if not reason and shares_none and has_outputs(own):
+    has_comparable_outputs = any(name.startswith(_OUTPUTS) and name in agreed for name in own)
+    if not reason and has_outputs(own) and not has_comparable_outputs:
         reason = "their batches have different shapes or types" if has_outputs(agreed) else "the chain lists none"
     if not reason:
         return None
 
-    extent = "the" if shares_none else "all"
+    extent = "all" if has_comparable_outputs else "the"
     return (
         f"FLoBC cannot compare {extent} outputs of the sites' models, because {reason}; make "
         "sure that no constant of the model depends on a site's data (`flobc docs scripts sites-must-agree`)"
@@ -190,21 +193,24 @@ def list_mismatch_warnings(script: str, own: Mapping[str, bytes], agreed: Mappin
     Returns:
         A warning for each of the three that is known on both sides and differs.
     """
-    differing_names = [name for name in own if name in agreed and own[name] != agreed[name]]
-    warnings = [describe_differing_outputs(f"the copies of {script} at different sites", own, agreed)]
+    warnings = []
+    if warning := describe_differing_outputs(f"the copies of {script} at different sites", own, agreed):
+        warnings.append(warning)
 
+    differing_names = [name for name in own if name in agreed and own[name] != agreed[name]]
     if places := [name.removeprefix(NAMES) for name in differing_names if name.startswith(NAMES)]:
         warnings.append(
             f"The sites' copies of {script} have other names, or another order, in {', '.join(places[:4])}, so one "
             "weight stands for different categories or columns; take them from flobc.common_classes (`flobc docs "
             "scripts sites-must-agree`)."
         )
+
     if LOOP_LENGTH in differing_names:
         warnings.append(
             f"The loop or the epochs of {script} differ in length between sites. If it counts epochs, their learning "
             f"rates drift apart, and the first to finish may end a study; {SAME_CLOCK}."
         )
-    return [sentence for sentence in warnings if sentence]
+    return warnings
 
 
 def describe_differing_outputs(subjects: str, own: Mapping[str, bytes], agreed: Mapping[str, bytes]) -> str | None:

@@ -69,7 +69,8 @@ def _is_same_computed(
     if local_computed.is_stored != agreed_computed.is_stored:  # only the stored values tie a digest to its sketch
         return False
 
-    # The scales of a quantised weight have no sketch. One of them is a text, so its shape may differ too.
+    # All but the digest must be equal. The scales of a quantised weight, which have no sketch, are exempt, because one
+    # of them is a text whose length may differ.
     if local_computed.sketch and replace(local, digest=agreed.digest) != agreed:
         return False
 

@@ -45,6 +45,7 @@ def are_close(received: npt.ArrayLike, built: npt.ArrayLike, *, dtype: str = "fl
     built = built.reshape(-1)
     absolute = TOLERANCE * _find_typical_magnitude(built)
     relative = _STEP_OF_BFLOAT16 if dtype == "bfloat16" else TOLERANCE
+
     parts = (slice(start, start + _PART_SIZE) for start in range(0, built.size, _PART_SIZE))
     with np.errstate(over="ignore"):  # an infinite difference is simply too large
         return all(np.allclose(received[part], built[part], relative, absolute, equal_nan=True) for part in parts)

@@ -166,13 +166,14 @@ class TrivialTask:
 
 def _wait_in_steps(duration_ms: int) -> int:
     """Wait as long as a training takes, or until it is stopped. Return how many steps that stands for."""
-    if not duration_ms:
+    if not duration_ms:  # the loop's result without the loop: even a stopped training takes one step
         return min(_TRIVIAL_STEPS, max(1, get_max_steps()))
 
     started_s = time.monotonic()
     for step in range(1, _TRIVIAL_STEPS + 1):
         # Each step has a fixed end, so that the delays of ``sleep`` do not add up.
-        time.sleep(max(0.0, started_s + duration_ms / 1000 * step / _TRIVIAL_STEPS - time.monotonic()))
+        step_end_s = started_s + duration_ms / 1000 * step / _TRIVIAL_STEPS
+        time.sleep(max(0.0, step_end_s - time.monotonic()))
         if should_stop(step):
             break
     return step

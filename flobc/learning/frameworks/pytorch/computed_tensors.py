@@ -68,18 +68,18 @@ def find_computed(module: nn.Module, frozen_names: list[str]) -> dict[str, Compu
     computed = dict(_sketch_changed_base(module, frozen))
 
     loaded_ids = set(map(id, _iterate_loaded(module)))
-    room_bytes = MAX_COMPUTED_BYTES
+    remaining_bytes = MAX_COMPUTED_BYTES
     for name, tensor in frozen.items():
         dtype = str(tensor.dtype).removeprefix("torch.")
         is_exact = dtype not in STORED_DTYPES or id(tensor) in loaded_ids or name.endswith(_STATISTICS)
         size_bytes = tensor.numel() * tensor.element_size()
-        if is_exact or name in computed or size_bytes > room_bytes:
+        if is_exact or name in computed or size_bytes > remaining_bytes:
             continue
 
         whole = gather(tensor)
         if whole.any():  # zeros are exact too
             computed[name] = _sketch_with_values(whole, STORED_DTYPES[dtype])
-            room_bytes -= count_padded_bytes(size_bytes)
+            remaining_bytes -= count_padded_bytes(size_bytes)
     return computed
 
 
@@ -88,7 +88,7 @@ def _sketch_with_values(tensor: Tensor, real_dtype: str) -> Computed:
     real = torch.view_as_real(tensor.resolve_conj()) if tensor.is_complex() else tensor
     values = real.contiguous().reshape(-1).view(torch.uint8).numpy().tobytes()
 
-    # On the logarithmic scale, a mask's huge numbers do not hide the others.
+    # arcsinh is a logarithmic scale, so huge numbers, such as those of an attention mask, do not hide the others.
     numbers = np.nan_to_num(decode_values(values, real_dtype).astype(np.float64))
     return Computed(compute_sketch(np.arcsinh(numbers)), values)
 
@@ -101,32 +101,39 @@ def find_differing_tensor(
     The tensors in ``computed`` may differ by rounding.
     """
     state = module.state_dict()
-    differing = {
-        each.name for each in frozen if each.name not in state or compute_digest(state[each.name]) != each.digest
+    differing_names = {
+        tensor.name
+        for tensor in frozen
+        if tensor.name not in state or compute_digest(state[tensor.name]) != tensor.digest
     }
-    built = find_computed(module, [each.name for each in frozen]) if differing else {}
-    sketches = {each.name: each.sketch for each in computed if each.name in built}
+    if not differing_names:
+        return None
+
+    own_computed = find_computed(module, [tensor.name for tensor in frozen])
+    chain_sketches = {tensor.name: tensor.sketch for tensor in computed}
 
     for tensor in frozen:
         name = tensor.name
         # The sketch of a quantised weight covers its scales, so it counts even if the digests are equal.
-        if name in sketches:
-            is_same = are_sketches_close(sketches[name], built[name].sketch, tensor.dtype)
+        if name in chain_sketches and name in own_computed:
+            is_same = are_sketches_close(chain_sketches[name], own_computed[name].sketch, tensor.dtype)
         else:
-            is_same = name not in differing
+            is_same = name not in differing_names
         if not is_same:
             return name
     return None
 
 
 def _iterate_loaded(module: nn.Module) -> Iterator[Tensor]:
-    """Yield the tensors that come from a checkpoint, as far as the module shows it."""
-    backbone = getattr(module, "base_model") if _is_pretrained(module) else None  # noqa: B009 - a property of transformers
-    if backbone is not None:  # a checkpoint often lacks the head and the pooler, which are then drawn at random
-        tensors = chain(backbone.named_parameters(), backbone.named_buffers())
-        yield from (tensor for name, tensor in tensors if not name.startswith("pooler."))
-    if backbone is module:
-        return
+    """Yield the tensors that presumably come from a checkpoint: those of pretrained backbones and of large bases."""
+    if _is_pretrained(module):
+        # A checkpoint often lacks the head and the pooler, which are then drawn at random.
+        backbone = getattr(module, "base_model")  # noqa: B009 - a property of transformers
+        if backbone is not None:
+            tensors = chain(backbone.named_parameters(), backbone.named_buffers())
+            yield from (tensor for name, tensor in tensors if not name.startswith("pooler."))
+        if backbone is module:
+            return
 
     # Judge each part alone, because a small one beside a large base may well be computed.
     for part in module.children():
@@ -142,14 +149,14 @@ def _is_pretrained(module: nn.Module) -> bool:
 
 def _sketch_changed_base(module: nn.Module, frozen: Mapping[str, Tensor]) -> Iterator[tuple[str, Computed]]:
     """Yield the sketches of the weights that quantisation or an adapter has computed from a pretrained base."""
-    is_subtracted = any(has_adapter(part) and changes_base(part) for part in module.modules())
+    has_changed_base = any(has_adapter(part) and changes_base(part) for part in module.modules())
     for name, tensor in frozen.items():
         weight_name = name[: name.rfind("weight.") + len("weight")]  # the scales of X.weight are named X.weight.*
         if _is_quantised(tensor):
             yield name, _sketch(_dequantise(tensor))
         elif _is_quantised(frozen.get(weight_name)):
             yield name, Computed(sketch=b"")  # the scales of a quantised weight, whose own sketch covers them
-        elif is_subtracted and name.endswith(".base_layer.weight"):
+        elif has_changed_base and name.endswith(".base_layer.weight"):
             yield name, _sketch(tensor)
 
 

@@ -92,11 +92,11 @@ def _require_kernels(index: int) -> None:
 
     # An architecture such as sm_86 stands for the compute capability 8.6.
     matches = (re.match(r"sm_(\d+)", name) for name in torch.cuda.get_arch_list())
-    compiled = [int(match[1]) for match in matches if match]
+    architectures = [int(match[1]) for match in matches if match]
 
     major, minor = torch.cuda.get_device_capability(index)
-    if compiled and 10 * major + minor < min(compiled):
+    if architectures and 10 * major + minor < min(architectures):
         raise UsageError(
             f"The GPU {torch.cuda.get_device_name(index)} has the compute capability {major}.{minor}, but this torch "
-            f"needs {min(compiled) / 10} or more; use cpu, or an older torch (`flobc docs install`)."
+            f"needs {min(architectures) / 10} or more; use cpu, or an older torch (`flobc docs install`)."
         )

@@ -219,19 +219,22 @@ def _save_adapter_config(module: Any, directory: Path) -> None:
 
 
 def _drop_default_options(path: Path, config_class: Any) -> None:
-    """Remove the options that have their default from an adapter's file, because each version of peft adds some."""
+    """Remove the options with default values from an adapter's configuration file, except ``_STATED_OPTIONS``.
+
+    Each version of peft adds options, so the file would otherwise depend on the version that wrote it.
+    """
     defaults = {}
     for option in dataclasses.fields(config_class):
         factory = option.default_factory
         defaults[option.name] = option.default if factory is dataclasses.MISSING else factory()
 
     options = json.loads(path.read_bytes())
-    stated = {
+    kept_options = {
         name: value
         for name, value in options.items()
         if name in _STATED_OPTIONS or value != defaults.get(name, dataclasses.MISSING)
     }
-    path.write_text(json.dumps(stated, indent=2, sort_keys=True), encoding="utf-8")
+    path.write_text(json.dumps(kept_options, indent=2, sort_keys=True), encoding="utf-8")
 
 
 def _load_preprocessor(base: Any) -> Any:

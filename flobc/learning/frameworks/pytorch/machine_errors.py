@@ -48,6 +48,7 @@ def _describe(error: BaseException) -> tuple[str, str] | None:
 
     frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
     packages = {frame.f_globals.get("__name__", "").partition(".")[0] for frame in frames}
-    if isinstance(error, ConnectionError) or packages & _FETCHING_LIBRARIES:
+    is_raised_in_download = not packages.isdisjoint(_FETCHING_LIBRARIES)
+    if isinstance(error, ConnectionError) or is_raised_in_download:
         return "a library tries to download something", "install that beforehand, or turn the download off"
     return None

@@ -104,10 +104,11 @@ def move_tensors(value: Any, device: torch.device) -> Any:
         return value if moved is None else moved  # a ``to`` that works in place may return nothing
 
     if isinstance(value, Mapping):
-        return {name: move_tensors(each, device) for name, each in value.items()}
+        return {name: move_tensors(part, device) for name, part in value.items()}
     if isinstance(value, list | tuple):
-        parts = [move_tensors(each, device) for each in value]
-        return type(value)(*parts) if hasattr(value, "_fields") else type(value)(parts)
+        parts = [move_tensors(part, device) for part in value]
+        is_named_tuple = hasattr(value, "_fields")
+        return type(value)(*parts) if is_named_tuple else type(value)(parts)
 
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         moved = copy.copy(value)
@@ -116,7 +117,7 @@ def move_tensors(value: Any, device: torch.device) -> Any:
             object.__setattr__(moved, field.name, part)  # the dataclass may be frozen
         return moved
 
-    if hasattr(value, "apply"):  # a graph, as in ``map_tensors``
+    if hasattr(value, "apply"):  # a graph of PyTorch Geometric
         return value.apply(lambda tensor: tensor.to(device))
     return value
 

@@ -214,9 +214,16 @@ class PerSampleGradients:
 
 
 def clip_to_integers(gradients: Tensor, scale: float) -> Tensor:
-    """Return the rows that ``dp_sgd.add_clipped`` adds for gradients of shape (N, D), as int64 on their device.
+    """Multiply each gradient by ``scale``, shorten it to the norm ``STEPS``, and round it, like ``dp_sgd.add_clipped``.
 
-    As there, the bound on each row's length rests on whole numbers alone, so no device's rounding can break it.
+    The final bound on each row's length is computed from whole numbers, so no device's rounding can break it.
+
+    Args:
+        gradients: One gradient for each example, of shape (N, D). A row that is not finite becomes zeros.
+        scale: The number of integer steps for a length of 1.
+
+    Returns:
+        The rows as int64 of shape (N, D), on the gradients' device.
     """
     numbers = gradients.double()
     norms = torch.linalg.vector_norm(numbers, dim=1, keepdim=True) * scale
@@ -224,7 +231,7 @@ def clip_to_integers(gradients: Tensor, scale: float) -> Tensor:
     clipped = numbers.mul_(factors).masked_fill_(~norms.isfinite(), 0)
     integers = clipped.round_().long()
 
-    # Rounding can make a gradient too long again. A row that is short enough is divided by 1.
+    # Rounding can make a gradient too long again, so it is shortened once more. A short row gets the factor 1.
     squared_norms = integers.square().sum(dim=1, keepdim=True)
     rounded_norms = squared_norms.double().sqrt().ceil().long().clamp(min=STEPS)
     return integers.mul_(STEPS).div_(rounded_norms, rounding_mode="trunc")

@@ -64,7 +64,10 @@ def validate_single_rank(module: nn.Module) -> None:
 
 def gather(tensor: Any) -> Tensor:
     """Return the whole tensor on the CPU. If it is sharded, all ranks must call this."""
-    part = tensor.detach()
-    # An offloaded shard must first return to the device on which the ranks communicate.
-    whole: Tensor = part.to(part.device_mesh.device_type).full_tensor() if is_distributed(part) else part
-    return whole.cpu()
+    tensor = tensor.detach()
+    if is_distributed(tensor):
+        # An offloaded shard must first return to the device on which the ranks communicate.
+        tensor = tensor.to(tensor.device_mesh.device_type).full_tensor()
+
+    whole: Tensor = tensor.cpu()
+    return whole

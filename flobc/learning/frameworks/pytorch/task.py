@@ -420,10 +420,12 @@ class TorchTask:
         with replica.seeded(_choose_noise_seed(seed), draws=True), mixing_seeds(seed):
             try:
                 run_loop(loop, replica, batches, settings)
-            except Exception as error:  # a correct loop may rely on its number of batches, which a stop has cut
+            except Exception as error:
                 if not should_stop(batches.steps):
                     raise
-                # Its progress is dropped, because its last lines have not run. They may add noise, for example.
+
+                # The stop has ended the batches early, and a correct loop may rely on their number. The loop's progress
+                # is dropped, because its last lines have not run. They may add noise, for example.
                 warn_once(
                     f"The loop of {self.name} raises {type(error).__name__} if a block ends its batches early, so its "
                     "progress during the pause is lost; let it accept any number of batches."
@@ -809,8 +811,10 @@ class TorchTask:
         Returns:
             The sum, of shape (D,), or None if the training was stopped.
         """
-        is_replaced_here = getattr(self.iterate_gradients, "__func__", None) is not TorchTask.iterate_gradients
-        if is_replaced_here or get_device().type == "cpu":  # the compiled loop needs no copies in 64 bits
+        # Only ``dp_sgd.sum_clipped`` calls an overridden ``iterate_gradients``. It also suits the CPU, because its
+        # compiled loop needs no 64-bit copies of the gradients.
+        is_overridden = getattr(self.iterate_gradients, "__func__", None) is not TorchTask.iterate_gradients
+        if is_overridden or get_device().type == "cpu":
             return sum_clipped(self, vector, examples, clip)
         return self._build_gradients(examples).sum_clipped(vector, examples, clip)
 

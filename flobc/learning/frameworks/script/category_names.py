@@ -29,30 +29,40 @@ def digest_category_names(module: nn.Module) -> dict[str, bytes]:
     A list counts if a weight has a row or a column for each name, and perhaps one more row for unknown names. Others,
     such as the names of a site's series, may differ between sites.
     """
-    shapes = [weight.shape for weight in module.parameters() if weight.dim() > 1]
-    sizes = {size for rows, columns, *_ in shapes for size in (rows, rows - 1, columns)}
-
-    layers = dict(module.named_modules())
-    if isinstance(module, KerasModule):
-        names = name_layers(module.get_model())
-        layers = {names[id(layer)]: layer for layer in list_layers(module.get_model())}
+    matching_lengths = set()
+    for weight in module.parameters():
+        if weight.dim() > 1:
+            num_rows, num_columns = weight.shape[:2]
+            matching_lengths |= {num_rows, num_rows - 1, num_columns}
 
     digests = {}
-    for path, layer in layers.items():
+    for path, layer in _list_layers_by_path(module).items():
         attributes = {name: value for name, value in vars(layer).items() if not name.startswith("_")}
         attributes["hparams"] = getattr(layer, "hparams", None)
         for place, categories in _find_names(path, attributes, _MAX_DEPTH):
-            if len(categories) > 1 and len(categories) in sizes:
+            if len(categories) > 1 and len(categories) in matching_lengths:
                 digests[NAMES + place] = digest_text(repr(categories))
     return digests
 
 
+def _list_layers_by_path(module: nn.Module) -> dict[str, Any]:
+    """Return the layers of a torch module by their paths, or those of a Keras model by their ``name_layers``."""
+    if not isinstance(module, KerasModule):
+        return dict(module.named_modules())
+
+    names = name_layers(module.get_model())
+    return {names[id(layer)]: layer for layer in list_layers(module.get_model())}
+
+
 def _find_names(path: str, value: Any, depth: int) -> Iterator[tuple[str, list[str]]]:
-    """Yield each list of texts, and each map between names and consecutive numbers, with its path and in its order."""
+    """Search ``value`` for lists of names, down to ``depth`` levels, and yield each with its path.
+
+    A map between names and consecutive numbers counts as the list of its names, in the order of their numbers.
+    """
     value = _convert_to_container(value)
-    if isinstance(value, list | tuple) and all(isinstance(each, str) for each in value):
-        if not any(map(os.path.exists, value)):  # each site has its own files
-            yield path, [str(each) for each in value]
+    if isinstance(value, list | tuple) and all(isinstance(item, str) for item in value):
+        if not any(map(os.path.exists, value)):  # paths are no categories, and each site has its own files
+            yield path, [str(name) for name in value]
     elif isinstance(value, Mapping) and _is_numbering(list(value.values())):
         yield path, [str(name) for name in sorted(value, key=value.__getitem__)]
     elif isinstance(value, Mapping) and depth:
@@ -77,7 +87,7 @@ def _convert_to_container(value: Any) -> Any:
         return value.tolist()
 
     is_numbered = isinstance(value, Mapping) and _is_numbering(list(value))
-    if is_numbered and all(isinstance(each, str) for each in value.values()):
+    if is_numbered and all(isinstance(name, str) for name in value.values()):
         return [value[number] for number in sorted(value)]
     return value
 
@@ -85,11 +95,14 @@ def _convert_to_container(value: Any) -> Any:
 def _convert_to_texts(categories: Any) -> Any:
     """Return an encoder's array of categories as texts, or a list of such arrays as lists of texts.
 
-    Only here are numbers known to be names. Elsewhere they may be a site's counts, which must not leave it.
+    Only in an encoder are numbers known to be names of categories. Elsewhere they may be a site's counts, which must
+    not leave the site.
     """
     if isinstance(categories, list):
-        return [_convert_to_texts(each) for each in categories]
-    return [str(each) for each in categories] if getattr(categories, "ndim", 0) == 1 else categories
+        return [_convert_to_texts(column) for column in categories]
+    if getattr(categories, "ndim", 0) == 1:
+        return [str(category) for category in categories]
+    return categories
 
 
 def _is_array_of_texts(value: Any) -> bool:
@@ -100,7 +113,9 @@ def _is_array_of_texts(value: Any) -> bool:
 
 def _is_numbering(numbers: list[Any]) -> bool:
     """Return whether the values are the consecutive integers from 0 or from 1, in any order."""
-    if not numbers or not all(isinstance(each, Integral) and not isinstance(each, bool) for each in numbers):
+    are_integers = all(isinstance(number, Integral) and not isinstance(number, bool) for number in numbers)
+    if not numbers or not are_integers:
         return False
+
     first = min(numbers)
     return first in (0, 1) and sorted(numbers) == list(range(first, first + len(numbers)))

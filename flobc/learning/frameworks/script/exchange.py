@@ -54,6 +54,7 @@ from flobc.learning.frameworks.script.overwrites import (
 )
 from flobc.learning.frameworks.script.ranks import Ranks
 from flobc.learning.frameworks.script.seeded_outputs import (
+    SeededOutputs,
     ValidationStep,
     initialise_layers,
     list_probe_outputs,
@@ -234,20 +235,26 @@ class Exchange:
         self._serve(self._describe(loop, warnings))
 
     def _initialise_layers(self, loop: Loop) -> tuple[str, ...]:
-        """Let layers set themselves up before their weights are read, and return a warning if there are such layers."""
+        """Let layers that initialise themselves in their first call do so now, before their weights are read.
+
+        Returns:
+            A warning if the model has such layers, and otherwise nothing.
+        """
         module = unwrap(loop.module)
         has_lazy_layers = any(map(is_lazy, module.state_dict(keep_vars=True).values()))
         if not self._ranks.is_alone or is_of_transformers(module) or has_lazy_layers:
             return ()
 
         with self._evaluating():
-            flags = initialise_layers(module, loop.step)
-        if not flags:
+            changed_flags = initialise_layers(module, loop.step)
+        if not changed_flags:
             return ()
-        return (
-            f"The model sets itself up in its first call ({flags[0]}), so FLoBC has called it on random numbers. If "
-            "the set-up should see real data, call the model once before flobc.federate.",
+
+        warning = (
+            f"The model sets itself up in its first call ({changed_flags[0]}), so FLoBC has called it on random "
+            "numbers. If the set-up should see real data, call the model once before flobc.federate."
         )
+        return (warning,)
 
     def _describe(self, loop: Loop, warnings: tuple[str, ...]) -> Description:
         shared, uncompared = ({}, "") if missing.list_names() else self._digest_shared(loop)
@@ -318,10 +325,10 @@ class Exchange:
 
         return {name: digest for name, digest in digests.items() if name not in loop.varying}, uncompared
 
-    def _list_outputs(self, module: nn.Module, step: ValidationStep) -> tuple[dict[str, bytes], str]:
-        """Give the module seeded weights. Return its outputs for seeded inputs, and why some are missing."""
+    def _list_outputs(self, module: nn.Module, step: ValidationStep) -> SeededOutputs:
+        """Overwrite the module's weights with seeded ones, and return its outputs for seeded inputs."""
         if not self._ranks.is_alone:  # a step that fails on one rank would leave the others waiting
-            return {}, "the script has several ranks"
+            return SeededOutputs({}, "the script has several ranks")
 
         self._weights.fill_seeded()
         with self._evaluating():

@@ -109,13 +109,22 @@ class Export:
         (directory / MODEL_FILE).write_bytes(encode_state(state))
 
     def _save_checked(self, module: Any, directory: Path, inputs: Mapping[str, Any], expected: Behaviour) -> str:
-        """Write a transformers model, and return why that fails or loads with other outputs, or an empty text."""
+        """Write a transformers model, load it again, and check that it gives the ``expected`` outputs for ``inputs``.
+
+        Returns:
+            What went wrong, as a part of a sentence. It is empty if nothing did.
+        """
+
+        def run_loaded(loaded: Any) -> Any:
+            device = next(loaded.parameters()).device
+            return loaded(**move_batch(inputs, device))
+
         if self._is_sharded or has_low_precision(module):
             expected = replace(expected, tolerance=HALF_TOLERANCE)  # FSDP2 may compute in 16 bits
 
         try:
             saved = save_model(module, directory, self._tokenizer)
-            check_folder(saved, lambda loaded: loaded(**move_batch(inputs, next(loaded.parameters()).device)), expected)
+            check_folder(saved, run_loaded, expected)
         except Exception as error:  # the model's library may raise anything
             return _describe_problem(error)
         return ""
@@ -132,6 +141,11 @@ class Export:
             model_copy.build_from_config(model.get_build_config())
         model_copy.set_weights(model.get_weights())
         model_copy.save(path)
+
+        self._check_keras_copy(model, model_copy)
+
+    def _check_keras_copy(self, model: Any, model_copy: Any) -> None:
+        """Raise UsageError if the copy and the model give different outputs for seeded inputs."""
 
         def observe_model(keras_model: Any) -> Behaviour:
             return observe(nn.Module(), lambda _: keras_model(inputs, training=False))

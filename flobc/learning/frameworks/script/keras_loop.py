@@ -122,7 +122,9 @@ class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
     def _read_inputs(self) -> Any:
         """Return the model's inputs for a few validation examples, as tensors."""
         inputs, _, _ = keras.utils.unpack_x_y_sample_weight(self._validation)
-        if _has_batches(inputs) or hasattr(inputs, "batch_sampler"):
+        is_torch_loader = hasattr(inputs, "batch_sampler")
+        if _has_batches(inputs) or is_torch_loader:
+            # Older versions of Keras cannot iterate over a ``PyDataset``.
             batch = inputs[0] if isinstance(inputs, keras.utils.PyDataset) else next(iter(inputs))
             inputs, _, _ = keras.utils.unpack_x_y_sample_weight(batch)
         return keras.tree.map_structure(_convert_first_rows, inputs)

@@ -123,6 +123,7 @@ def _run_step(trainer: Any, batch: Any) -> None:
     num_arguments = len(parameters) if "dataloader_idx" in parameters else min(len(parameters), 2)
     arguments = (batch, 0, 0)[:num_arguments]
 
+    # These attributes shadow the class's methods until they are deleted.
     module.log = stop
     module.log_dict = stop
     try:

@@ -13,10 +13,12 @@ class Ranks:
     """All processes of the script, or this one alone. All ranks must make the same calls in the same order."""
 
     def __init__(self) -> None:
-        self._count = distributed.get_world_size() if distributed.is_available() and distributed.is_initialized() else 1
+        is_distributed = distributed.is_available() and distributed.is_initialized()
+        self._count = distributed.get_world_size() if is_distributed else 1
         self.is_alone = self._count == 1
         self.is_first = self.is_alone or distributed.get_rank() == 0
-        # The script's own group may use NCCL, which keeps a GPU busy while it waits.
+
+        # The ranks get a group of their own, because the script's may use NCCL, which keeps a GPU busy while it waits.
         group = distributed.new_group(backend="gloo") if self._count > 1 else None
         self._group = cast("distributed.ProcessGroup | None", group)  # every rank is a member, so each gets a group
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import update_wrapper
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -65,38 +65,49 @@ class ValidationStep:
     run: Callable[[Any], object]
 
 
+class SeededOutputs(NamedTuple):
+    """A model's outputs for seeded inputs.
+
+    Attributes:
+        constants: The outputs of some layers, as entries of ``ModelInfo.constants``.
+        problem: Why some or all outputs are missing, as a part of a sentence. It is empty if none is missing.
+    """
+
+    constants: dict[str, bytes]
+    problem: str
+
+
 class StepFinishedError(Exception):
     """Ends a validation step once the model has run, before metrics and loggers see the seeded batch."""
 
 
-def list_seeded_outputs(module: nn.Module, step: ValidationStep) -> tuple[dict[str, bytes], str]:
-    """Return the outputs of some layers for a seeded batch, as entries of ``ModelInfo.constants``.
+def list_seeded_outputs(module: nn.Module, step: ValidationStep) -> SeededOutputs:
+    """Return the outputs of some layers for a seeded batch.
 
     The module must have seeded weights, and be in evaluation mode. There are no outputs if no such batch can be
     built, or if the step gives the model other data. Layers whose outputs are random, and those after an error, have
     none.
-
-    Returns:
-        The outputs, and why some or all are missing, as a part of a sentence. It is empty if none is missing.
     """
     try:
         batch, form = build_seeded_batch(step.read_batch())
     except Exception as error:  # the script's own loader runs here; its validation reports a real fault
-        return {}, f"no seeded batch can be built ({_describe_error(error)})"
+        return SeededOutputs({}, f"no seeded batch can be built ({_describe_error(error)})")
 
-    first, problem = _record_outputs(module, step, batch, seed=0)
+    sums, problem = _record_outputs(module, step, batch, seed=0)
     if not _feeds_only_batch(module, step, batch):
-        return {}, problem or "the model's inputs do not seem to come from the validation batch alone"
+        return SeededOutputs({}, problem or "the model's inputs do not seem to come from the validation batch alone")
 
     # A layer is random if another seed changes its outputs.
-    second, _ = _record_outputs(module, step, batch, seed=1)
-    names = [name for name in first if name in second and np.array_equal(first[name], second[name])]
-    if random_names := [name for name in first if name not in names]:
-        problem = problem or f"those of {random_names[0]} are random"
-    if not names:
-        return {}, problem or "no layer returns real numbers"
+    other_sums, _ = _record_outputs(module, step, batch, seed=1)
+    repeatable_names = [name for name in sums if name in other_sums and np.array_equal(sums[name], other_sums[name])]
+    random_names = [name for name in sums if name not in repeatable_names]
+    if random_names and not problem:
+        problem = f"those of {random_names[0]} are random"
+    if not repeatable_names:
+        return SeededOutputs({}, problem or "no layer returns real numbers")
 
-    return dict(encode_outputs(name, form, first[name]) for name in _choose_layers(names)), problem
+    constants = dict(encode_outputs(name, form, sums[name]) for name in _choose_layers(repeatable_names))
+    return SeededOutputs(constants, problem)
 
 
 def _choose_layers(names: list[str]) -> list[str]:
@@ -107,40 +118,46 @@ def _choose_layers(names: list[str]) -> list[str]:
     return [*names[:_NUM_FIRST_LAYERS], *reversed(spaced_from_end)]
 
 
-def list_probe_outputs(module: Any) -> tuple[dict[str, bytes], str]:
-    """Return the outputs of a transformers model for texts or images, in the form of ``list_seeded_outputs``.
+def list_probe_outputs(module: Any) -> SeededOutputs:
+    """Return the outputs of a transformers model for generated texts or images.
 
     Its inputs follow from its configuration, because texts differ in length between sites. Only its first output
     counts, because the others, and those of its layers, change between the library's versions.
     """
     if has_low_precision(module):
-        return {}, "the model has weights of 16 bits or fewer, which each device rounds differently"
+        return SeededOutputs({}, "the model has weights of 16 bits or fewer, which each device rounds differently")
     if any(map(is_distributed, module.parameters())):  # FSDP2 needs the hooks that ``run`` leaves out
-        return {}, "the model is sharded"
+        return SeededOutputs({}, "the model is sharded")
 
-    sums: list[Sums] = []
+    sums_by_run: list[Sums] = []
 
-    def run(_: None) -> None:
+    def run(_batch: None) -> None:
         inputs = move_batch(build_probe_inputs(module), next(module.parameters()).device)
         # The class's method lacks the mixed precision that accelerate adds to an object.
-        first_output = next(iterate_output_tensors(type(module).forward(module, **inputs)))
-        sums.append(_compute_sums([first_output.detach().reshape(-1)]))
+        outputs = type(module).forward(module, **inputs)
+        first_output = next(iterate_output_tensors(outputs))
+        sums_by_run.append(_compute_sums([first_output.detach().reshape(-1)]))
 
+    # The model is random if another seed changes its outputs.
+    step = ValidationStep(read_batch=lambda: None, run=run)
     for seed in (0, 1):
-        if problem := _run_step(module, ValidationStep(lambda: None, run), None, seed):
-            return {}, problem
-    if not np.array_equal(sums[0], sums[1]):
-        return {}, f"those of {_WHOLE_MODEL} are random"
+        if problem := _run_step(module, step, batch=None, seed=seed):
+            return SeededOutputs({}, problem)
+    if not np.array_equal(sums_by_run[0], sums_by_run[1]):
+        return SeededOutputs({}, f"those of {_WHOLE_MODEL} are random")
 
-    name, value = encode_outputs(_WHOLE_MODEL, module.main_input_name, sums[0])
-    return {name: value}, ""
+    name, value = encode_outputs(_WHOLE_MODEL, module.main_input_name, sums_by_run[0])
+    return SeededOutputs({name: value}, problem="")
 
 
 def initialise_layers(module: nn.Module, step: ValidationStep) -> list[str]:
-    """Trigger the initialisation of layers that run it in their first call, and return the flags that it has changed.
+    """Run the model on a seeded batch, so that layers that initialise themselves in their first call do so now.
 
     A later initialisation would overwrite the chain's weights, as in GPyTorch's variational strategies. The module
     must be in evaluation mode, so that the seeded batch enters no running statistic.
+
+    Returns:
+        The names of the flags that the call has changed. A layer notes in such a flag that it is initialised.
     """
     old_flags = {name: flag.clone() for name, flag in list_marks(module).items() if flag.numel() == 1}
     if not old_flags:
@@ -172,43 +189,57 @@ def build_seeded_batch(batch: Any, seed: int = _SEED) -> tuple[Any, str]:
     generator = np.random.default_rng(seed)
     forms = []
 
+    def replace_array(array: Tensor | npt.NDArray[Any]) -> Any:
+        has_batch_axis = array.shape[:1] == (num_examples,)
+        shape = (_NUM_EXAMPLES, *array.shape[1:]) if has_batch_axis else tuple(array.shape)
+        forms.append((shape, str(array.dtype)))
+
+        values = _draw_values(generator, shape, str(array.dtype))
+        return torch.as_tensor(values).to(array) if isinstance(array, Tensor) else values.astype(array.dtype)
+
+    def replace_sequence(sequence: Any) -> Any:
+        has_item_per_example = len(sequence) == num_examples and all(
+            isinstance(item, str | Mapping) for item in sequence
+        )
+        originals = [sequence[0]] * _NUM_EXAMPLES if has_item_per_example else sequence
+        items = [replace(item) for item in originals]
+
+        is_named_tuple = hasattr(sequence, "_fields")
+        return type(sequence)(*items) if is_named_tuple else type(sequence)(items)
+
     def replace(part: Any) -> Any:
         if isinstance(part, MutableMapping):
             seeded = copy.copy(part)
             seeded.update({key: replace(value) for key, value in part.items()})
             return seeded
         if isinstance(part, list | tuple):
-            is_per_example = len(part) == num_examples and all(isinstance(each, str | Mapping) for each in part)
-            originals = [part[0]] * _NUM_EXAMPLES if is_per_example else part
-            items = [replace(each) for each in originals]
-            return type(part)(*items) if hasattr(part, "_fields") else type(part)(items)
+            return replace_sequence(part)
         if part is None or isinstance(part, str | int | float):
-            return type(part)()
-        if not isinstance(part, Tensor | np.ndarray):
-            raise TypeError(f"a batch holds a {type(part).__name__}")
-
-        has_batch_axis = part.shape[:1] == (num_examples,)
-        shape = (_NUM_EXAMPLES, *part.shape[1:]) if has_batch_axis else tuple(part.shape)
-        forms.append((shape, str(part.dtype)))
-        values = _draw_values(generator, shape, str(part.dtype))
-        return torch.as_tensor(values).to(part) if isinstance(part, Tensor) else values.astype(part.dtype)
+            return type(part)()  # None, an empty text or 0
+        if isinstance(part, Tensor | np.ndarray):
+            return replace_array(part)
+        raise TypeError(f"a batch holds a {type(part).__name__}")
 
     seeded_batch = replace(batch)
     return seeded_batch, digest_text(repr(forms)).hex()[:8]
 
 
 def _draw_values(generator: np.random.Generator, shape: tuple[int, ...], dtype: str) -> npt.NDArray[Any]:
+    """Return seeded values that are valid for an input of this ``dtype``, which is named as in torch or NumPy."""
     if dtype.endswith("uint8"):  # pixels
         return generator.integers(_BYTE_VALUES, size=shape)
     if "int" in dtype:
         return np.zeros(shape, np.int64)
-    return np.ones(shape, bool) if "bool" in dtype else generator.random(shape)
+    if "bool" in dtype:
+        return np.ones(shape, bool)
+    return generator.random(shape)
 
 
 def _feeds_only_batch(module: nn.Module, step: ValidationStep, batch: Any) -> bool:
     """Return whether the model's inputs follow from the batch. A step may instead look up the site's own examples.
 
-    An input that follows from the batch changes with its real numbers, or is as constant as its integers.
+    The step runs on two seeded batches, which have different real numbers and the same integers. So each input that
+    follows from the batch either differs between the runs, or is constant.
     """
     other_batch, _ = build_seeded_batch(batch, _SEED + 1)
     inputs = _read_first_inputs(module, step, batch)
@@ -252,13 +283,17 @@ def _get_root(module: nn.Module) -> nn.Module:
 
 
 def _record_outputs(module: nn.Module, step: ValidationStep, batch: Any, seed: int) -> tuple[dict[str, Sums], str]:
-    """Run the step. Return the sums of each layer's first output in the order of completion, and the step's error."""
+    """Run the step, and reduce the outputs of each layer's first call to sums.
+
+    Returns:
+        The sums by the layer's name, in the order in which the layers finish, and the result of ``_run_step``.
+    """
     root = _get_root(module)
     names = name_layers(root) if is_of_keras(root) else {id(layer): path for path, layer in root.named_modules()}
     sums: dict[str, Sums] = {}
 
     def record_layer(layer: nn.Module, _inputs: Any, outputs: Any) -> None:
-        # A loss may have a site's own class weights, which change no prediction.
+        # A loss is left out, because it may have a site's own class weights, which change no prediction.
         if id(layer) in names and not _is_loss_or_metric(layer):
             name = names[id(layer)] or _WHOLE_MODEL  # the root's path is empty
             tensors = iterate_output_tensors(outputs)
@@ -286,7 +321,8 @@ def _run_step(
 ) -> str:
     """Run the step until it ends, fails, or a hook stops it. It leaves no trace in the layers or the generators.
 
-    Meanwhile, ``forward`` replaces the module's method. Steps often call that directly, which passes no hook.
+    If ``forward`` is given, it replaces ``module.forward`` meanwhile. Steps often call that method directly, and such a
+    call triggers no hook.
 
     Returns:
         Why it has failed, as a part of a sentence, or an empty text.
@@ -309,8 +345,8 @@ def _is_loss_or_metric(layer: nn.Module) -> bool:
 
 
 def _compute_sums(outputs: list[Tensor]) -> Sums:
-    """Return sums of all outputs with seeded factors, (NUM_SUMS,). A change of any output changes each of them."""
-    values = np.concatenate([each.cpu().double().numpy() for each in outputs])
+    """Return ``NUM_SUMS`` seeded random projections of the flat ``outputs``. A change of any output changes each."""
+    values = np.concatenate([output.cpu().double().numpy() for output in outputs])
     values = np.arcsinh(np.nan_to_num(values, posinf=0, neginf=0))  # so that a huge number does not hide the others
     generator = np.random.default_rng(_SEED)
     return np.array([generator.standard_normal(len(values)) @ values for _ in range(NUM_SUMS)])
@@ -320,6 +356,8 @@ def _compute_sums(outputs: list[Tensor]) -> Sums:
 def _restoring_attributes(module: nn.Module) -> Iterator[None]:
     """Context manager: undo what the step leaves in the layers, such as a hidden state or a list of results."""
     attributes = {layer: dict(vars(layer)) for layer in module.modules()}
+
+    # A step may also change a list or a dict in place, so their contents are saved too.
     all_values = [value for values in attributes.values() for value in values.values()]
     containers = [(value, value.copy()) for value in all_values if type(value) in (list, dict)]
 

@@ -194,7 +194,8 @@ class Weights:
             values = generator.random(tensor.shape, np.float32)
             if len(tensor.shape) > 1 and tensor.kind == "train":
                 values -= 0.5
-                values *= math.sqrt(12 / max(1, math.prod(tensor.shape[1:])))  # from the variance 1 / 12 to 1 / fan-in
+                fan_in = max(1, math.prod(tensor.shape[1:]))
+                values *= math.sqrt(12 / fan_in)  # from a uniform distribution's variance, 1 / 12, to 1 / fan_in
             elif tensor.name.endswith(("bias", "mean")):
                 values /= 10  # a large offset would hide the inputs
             else:
