@@ -89,7 +89,11 @@ def find_direction(origin: Float32s, end: Float32s, *, adds_signs: bool = False)
         return _pack(len(origin), read_change)
 
     magnitude = _compute_root_mean_square(len(origin), read_change)
-    return _pack(len(origin), lambda start, stop: _add_signs(read_change(start, stop), magnitude), float(magnitude))
+
+    def read_change_with_signs(start: int, stop: int) -> Float32s:
+        return _add_signs(read_change(start, stop), magnitude)
+
+    return _pack(len(origin), read_change_with_signs, sign_size=float(magnitude))
 
 
 def add_up(directions: Sequence[Direction], start: int, stop: int) -> Float32s:
@@ -138,7 +142,7 @@ class Reference:
 
 
 def _compute_root_mean_square(size: int, read: Callable[[int, int], Float32s]) -> np.float32:
-    """Return the root mean square of those numbers of a vector that are not 0."""
+    """Return the root mean square of a vector's nonzero numbers. ``read`` returns those from a start to a stop."""
 
     def measure(tile: tuple[int, int]) -> tuple[float, int]:
         values = read(*tile)
@@ -161,7 +165,8 @@ def _pack(size: int, read: Callable[[int, int], Float32s], sign_size: float = 0)
         start, stop = tile
         return _round_blocks(read(start, stop), mantissas[start:stop], units[start // _BLOCK :])
 
-    length = math.sqrt(sum(for_each(split_into_tiles(size, _BLOCK), pack_tile)))
+    squares_by_tile = for_each(split_into_tiles(size, _BLOCK), pack_tile)
+    length = math.sqrt(sum(squares_by_tile))
     if not 0 < length < math.inf:
         return build_zero_direction(size)
     return Direction(mantissas, units / length, sign_size / length)
@@ -169,7 +174,11 @@ def _pack(size: int, read: Callable[[int, int], Float32s], sign_size: float = 0)
 
 @kernel
 def _round_blocks(values: Float32s, mantissas: Int8s, units: Float64s) -> float:
-    """Round ``values`` to ``mantissas`` and ``units``. Return their sum of squares, which is infinite if one is."""
+    """Quantise ``values`` block by block, and write the result to ``mantissas`` and ``units``.
+
+    Returns:
+        The sum of the squares of the rounded numbers, or infinity if a value is not finite.
+    """
     bits = values.view(np.int32)
     squares = 0.0
     for first in range(0, len(values), _BLOCK):
@@ -200,14 +209,15 @@ def _round_blocks(values: Float32s, mantissas: Int8s, units: Float64s) -> float:
 @kernel
 def _add_part(mantissas: Int8s, units: Float64s, start: int, total: Float32s) -> None:
     """Add a direction's coordinates from ``start`` on, which have these ``mantissas``, to ``total``."""
-    done = 0
-    while done < len(mantissas):
-        block, offset = divmod(start + done, _BLOCK)
-        count = min(_BLOCK - offset, len(mantissas) - done)
+    num_added = 0
+    while num_added < len(mantissas):
+        # Each pass takes the coordinates up to the end of a block, because they share a unit.
+        block, offset = divmod(start + num_added, _BLOCK)
+        count = min(_BLOCK - offset, len(mantissas) - num_added)
         unit = np.float32(units[block])
-        for i in range(np.uint64(done), np.uint64(done + count)):
+        for i in range(np.uint64(num_added), np.uint64(num_added + count)):
             total[i] += unit * np.float32(mantissas[i])
-        done += count
+        num_added += count
 
 
 @kernel

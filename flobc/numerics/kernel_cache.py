@@ -65,9 +65,12 @@ def _name_folder(version: str, processor: str | None) -> Path:
 
 
 def _choose_processor(version: str) -> str | None:
-    """Let numba use the best installed kernels that run on this machine, and return their processor, if there are any.
+    """Make numba compile for the best class of processors that has installed kernels and runs on this machine.
 
     numba loads a kernel only if it would compile it for the same processor. By default, that is the exact model.
+
+    Returns:
+        The name of that class, or None if no installed kernels suit this machine.
     """
     for processor in list_processor_levels():
         if any((shared / _name_folder(version, processor)).is_dir() for shared in list_shared_folders()):

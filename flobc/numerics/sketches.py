@@ -82,9 +82,10 @@ class Sketcher:
             _add_rows(read_only(part[in_part]), offset, fold.signs, sketch[fold.in_sketch])
 
     def expand(self, sketch: Float32s, start: int = 0, stop: int | None = None) -> Float32s:
-        """Return the vector whose dot product with any vector equals that of ``sketch`` with this vector's sketch.
+        """Map a sketch back to a vector, with the transpose of the linear map that makes sketches.
 
-        The result has only the coordinates ``[start, stop)``. Those after the last tensor are 0.
+        So for any vector ``v``, ``expand(sketch) @ v`` equals ``sketch @ self.sketch(v)``. The result has only the
+        coordinates ``[start, stop)``. Those after the last tensor are 0.
         """
         stop = self._vector_size if stop is None else stop
         part = np.zeros(stop - start, np.float32)
@@ -93,12 +94,18 @@ class Sketcher:
         return part
 
     def _find_folds(self, start: int, stop: int) -> Iterator[tuple[_Fold, slice, int]]:
-        """Yield each tensor that overlaps ``[start, stop)``, with the overlap in that range and its tensor's offset."""
+        """Find the tensors that overlap the coordinates ``[start, stop)``.
+
+        Yields:
+            Each tensor's fold, the overlap as a slice that counts from ``start``, and where it begins in the tensor.
+        """
         first = bisect.bisect_right(self._folds, start, key=lambda fold: fold.in_vector.stop)
         last = bisect.bisect_left(self._folds, stop, key=lambda fold: fold.in_vector.start)
         for fold in self._folds[first:last]:
             begin = max(start, fold.in_vector.start)
-            yield fold, slice(begin - start, fold.in_vector.stop - start), begin - fold.in_vector.start
+            in_part = slice(begin - start, fold.in_vector.stop - start)
+            offset_in_tensor = begin - fold.in_vector.start
+            yield fold, in_part, offset_in_tensor
 
 
 def _choose_width(size: int, max_width: int) -> int:
@@ -110,30 +117,30 @@ def _choose_width(size: int, max_width: int) -> int:
 
 @kernel
 def _add_rows(values: Float32s, offset: int, signs: Float32s, columns: Float32s) -> None:
-    """Add a tensor's ``values`` from ``offset`` on to their ``columns``, each with the sign of its row."""
-    done = 0
-    while done < len(values):
-        row, column = divmod(offset + done, len(columns))
-        sums = columns[column : column + len(values) - done]
-        row_values = values[done:]
+    """Add each of the ``values``, with the sign of its row, to its column. They begin at ``offset`` of their tensor."""
+    position = 0
+    while position < len(values):  # one row in each pass; the first and the last may be incomplete
+        row, column = divmod(offset + position, len(columns))
+        sums = columns[column : column + len(values) - position]
+        row_values = values[position:]
         sign = signs[row]
         for i in range(len(sums)):
             sums[i] += sign * row_values[i]
-        done += len(sums)
+        position += len(sums)
 
 
 @kernel
 def _write_rows(values: Float32s, offset: int, signs: Float32s, columns: Float32s) -> None:
-    """Set a tensor's ``values`` from ``offset`` on to those of their ``columns``, each with the sign of its row."""
-    done = 0
-    while done < len(values):
-        row, column = divmod(offset + done, len(columns))
-        sums = columns[column : column + len(values) - done]
-        row_values = values[done:]
+    """Set each of the ``values`` to its column, with the sign of its row. They begin at ``offset`` of their tensor."""
+    position = 0
+    while position < len(values):  # one row in each pass; the first and the last may be incomplete
+        row, column = divmod(offset + position, len(columns))
+        sums = columns[column : column + len(values) - position]
+        row_values = values[position:]
         sign = signs[row]
         for i in range(len(sums)):
             row_values[i] = sign * sums[i]
-        done += len(sums)
+        position += len(sums)
 
 
 def remove_span(sketch: Float32s, others: Sequence[Float32s]) -> Float32s:
@@ -141,11 +148,13 @@ def remove_span(sketch: Float32s, others: Sequence[Float32s]) -> Float32s:
 
     So it is also orthogonal to any sum of them in which each tensor has its own factors.
     """
-    target = sketch.reshape(-1, SEGMENT_SIZE, 1)
+    # The shapes have S segments, and B vectors in the basis of each.
+    target = sketch.reshape(-1, SEGMENT_SIZE, 1)  # (S, 64, 1)
     basis = np.stack([other.reshape(-1, SEGMENT_SIZE) for other in others], axis=1, dtype=np.float64)  # (S, B, 64)
     lengths = np.sqrt(np.einsum("sbi,sbi->sb", basis, basis))[..., None]
     basis /= np.where(lengths > 0, lengths, 1)
 
+    # Fit each segment by least squares, with the normal equations, and subtract the fit.
     transposed = basis.transpose(0, 2, 1)
     factors = np.linalg.solve(basis @ transposed + _RIDGE * np.eye(len(others)), basis @ target)  # (S, B, 1)
     return (target - transposed @ factors).astype(np.float32).ravel()

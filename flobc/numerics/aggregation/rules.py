@@ -223,9 +223,12 @@ def _ask_plugin(round_: _Round) -> Float32s | list[int] | None:
     if result is None or isinstance(result, list):
         return result
 
+    # The aggregate is applied like a single update that has the total weight.
     layout = round_.rows.layout
     padded = np.pad(result, (0, layout.size - layout.trained))
-    model = mean_of_rows(round_.model, tabulate([padded], [round_.rows.mass], [DISCOUNT_ONE], layout))
+    single_row = tabulate([padded], [round_.rows.mass], [DISCOUNT_ONE], layout)
+    model = mean_of_rows(round_.model, single_row)
+
     if layout.trained < layout.size:
         model[layout.trained :] = _take_mean(round_)[layout.trained :]
     return model

@@ -47,11 +47,13 @@ def load_block(encoder_input: EncoderInput, start: int, decay: np.float32, value
 
 @kernel
 def find_unit(peak: np.int32) -> float:
-    """Return the power of two in which a block's largest magnitude has 15 bits. ``peak`` has its float32 bits.
+    """Return a block's unit: the power of two in which its largest magnitude is an integer of 15 bits.
 
     In this unit, magnitudes are cut to integers. Their sums are exact in any order, so they use vector instructions.
+    ``peak`` has the float32 bits of the largest magnitude.
     """
-    return np.float64(np.int32(((peak >> 23) - 14) << 23).view(np.float32))
+    exponent = (peak >> 23) - 14  # a float32 has its exponent above 23 bits of mantissa
+    return np.float64(np.int32(exponent << 23).view(np.float32))
 
 
 @kernel

@@ -34,9 +34,11 @@ def get_step_codec(update_codec: Codec) -> Codec:
     """Return the codec of a chain's steps (AGG-50).
 
     Sparse updates have their entries at different coordinates, and the server's momentum adds those of earlier rounds.
-    So a step needs more entries than an update.
+    So a sparse step has twice the density of an update, but at most a half. Every other codec stays the same.
 
     >>> get_step_codec(get_codec("sparse", 3)).shift, get_step_codec(get_codec("sign")).name
     (2, 'sign')
     """
-    return SparseCodec(max(1, update_codec.shift - 1)) if isinstance(update_codec, SparseCodec) else update_codec
+    if isinstance(update_codec, SparseCodec):
+        return SparseCodec(max(1, update_codec.shift - 1))
+    return update_codec

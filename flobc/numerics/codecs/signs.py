@@ -110,7 +110,7 @@ def _copy_block(source: _Words, source_length: int, target: _Words, target_lengt
     source_bytes: _Bytes = source.view(np.uint8)
     target_bytes: _Bytes = target.view(np.uint8)
 
-    target[0] = source[0]
+    target[0] = source[0]  # both levels
     for bitmap in range(2):
         for byte in range(target_size):
             value = source_bytes[_LEVEL_BYTES + bitmap * source_size + byte] if byte < source_size else 0
@@ -206,11 +206,12 @@ def _find_levels(values: Float32s, sizes: Int32s, length: int, unit: float) -> t
     scale = np.float32(1 / unit)
     for i in range(BLOCK):
         sizes[i] = np.int32(abs(values[i]) * scale)
-    total, num_changed = _sum_from(sizes, np.int32(1))
+    total, num_nonzero = _sum_from(sizes, np.int32(1))
+    has_zero = num_nonzero != length
     energy = compute_energy(values, unit)
 
-    # In the first border, each size counts with its own weight, so that a lone outlier gets the high level for itself.
-    # Each further border lies halfway between the means of the two sides.
+    # Lloyd's algorithm. The first border is the mean of the sizes, weighted by themselves, so that a lone outlier gets
+    # the high level for itself. Each further border lies halfway between the means of the two sides.
     border = np.int32(0)
     middle = energy / (unit * unit) / total
     low = 0.0
@@ -220,12 +221,14 @@ def _find_levels(values: Float32s, sizes: Int32s, length: int, unit: float) -> t
         border = np.int32(np.ceil(middle))
         high_sum, num_high = _sum_from(sizes, border)
         high = high_sum / num_high
-        low = (total - high_sum) / max(length - num_high, 1) if num_changed == length else 0.0
+        low = 0.0 if has_zero else (total - high_sum) / max(length - num_high, 1)
         middle = (low + high) / 2
 
     counts = (length - num_high, num_high)
     low_level, high_level = scale_levels((low * unit, high * unit), counts, energy)
-    return (border, low_level, high_level) if low_level < high_level else (np.int32(0), 0, high_level)
+    if low_level < high_level:
+        return border, low_level, high_level
+    return np.int32(0), 0, high_level
 
 
 @kernel
@@ -277,11 +280,13 @@ def _decode_chunks(places: Int64s, decoded: Sum, squares: Squares) -> int:
 
 @kernel
 def _check_block(words: _Words, length: int, squares: Squares) -> bool:
-    """Return whether a block of ``length`` coordinates is in its one valid form, and add its squares to ``squares``."""
-    if length % _WORD:
+    """Return whether a block of ``length`` coordinates is encoded canonically, and add its squares to ``squares``."""
+    # The bits after the last coordinate must be 0.
+    num_last_bits = length % _WORD
+    if num_last_bits:
         last_word = length // _WORD
-        if (words[_HIGH_BITMAP + last_word] | words[_NEGATIVE_BITMAP + last_word]) >> length % _WORD:
-            return False  # a bit of the padding
+        if (words[_HIGH_BITMAP + last_word] | words[_NEGATIVE_BITMAP + last_word]) >> num_last_bits:
+            return False
 
     num_high = 0
     negative_lows = np.uint32(0)
@@ -294,7 +299,7 @@ def _check_block(words: _Words, length: int, squares: Squares) -> bool:
         return False
     if low_level:
         return low_level < high_level and add_squares(low_level, length - num_high, squares)
-    return not negative_lows
+    return not negative_lows  # a coordinate that is sent as 0 has no sign
 
 
 @kernel

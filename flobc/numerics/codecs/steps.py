@@ -117,7 +117,9 @@ class StepCoding:
         def apply_tile(tile: tuple[int, int]) -> None:
             start, stop = tile
             part = model.cut(start, stop)
-            tile_chunks = chunks[start // self.chunk_size : -(-stop // self.chunk_size)]
+            first_chunk = start // self.chunk_size
+            end_chunk = -(-stop // self.chunk_size)  # rounded up, because the model's last chunk may be short
+            tile_chunks = chunks[first_chunk:end_chunk]
             decode_chunks(tile_chunks, self.layout.cut(start, stop), self.codec, self.chunk_size, part)  # type: ignore[arg-type]
             _limit(part.out)
 
