@@ -197,17 +197,19 @@ def draw_lines(labels: AxisLabels, panels: Sequence[Panel], path: Path) -> None:
     columns = min(len(panels), _MAX_COLUMNS)
     rows = math.ceil(len(panels) / columns)
 
-    # A line has the same style in all panels, also if one of them lacks an earlier line.
-    names = list(dict.fromkeys(line.name for panel in panels for line in panel.lines))
-    width = _PANEL_INCHES[0] * columns
-    legend_columns = max(1, int(_PANEL_INCHES[0] / _LEGEND_INCHES[0]))
-    legend_height = _LEGEND_INCHES[1] * (math.ceil(len(names) / legend_columns) + bool(labels.legend))
-
     lines = [line for panel in panels for line in panel.lines]
     if any(y <= 0 for line in lines for y in line.ys):  # a logarithmic axis would leave these points out
         labels = replace(labels, log_y=False)
 
-    with drawing(width, (_PANEL_INCHES[1] + legend_height) * rows) as figure:
+    # A line has the same style in all panels, also if one of them lacks an earlier line.
+    names = list(dict.fromkeys(line.name for line in lines))
+
+    panel_width, panel_height = _PANEL_INCHES
+    entry_width, entry_height = _LEGEND_INCHES
+    legend_columns = max(1, int(panel_width / entry_width))
+    legend_rows = math.ceil(len(names) / legend_columns) + bool(labels.legend)  # its title takes a row
+
+    with drawing(panel_width * columns, (panel_height + entry_height * legend_rows) * rows) as figure:
         figure.suptitle(labels.title)
         axes_grid = figure.subplots(rows, columns, squeeze=False, sharey=True)
         for axes, panel in itertools.zip_longest(axes_grid.flat, panels):
@@ -243,6 +245,7 @@ def _make_room_for_misses(axes: Axes, *, has_values: bool) -> None:
     low, high = axes.get_ylim()
     axes.set_yticks([tick for tick in axes.get_yticks() if has_values and low <= tick <= high])
 
+    # The share of the height is measured on the axis's own scale, which may be logarithmic.
     scale = axes.yaxis.get_transform()
     bottom, top = scale.transform([low, high])
     extended_top = bottom + (top - bottom) / (1 - _MISS_SHARE)
@@ -264,25 +267,21 @@ def _are_rotated(names: Sequence[str]) -> bool:
 def _draw_panel(axes: Axes, labels: AxisLabels, panel: Panel, names: Sequence[str]) -> None:
     """Draw a panel's lines, with its title and its axes. A line's place in ``names`` selects its style."""
     positions = sorted({x for line in panel.lines for x in (*line.xs, *line.misses)})
-    if labels.log_x:
-        axes.set_xscale("log")
-        axes.xaxis.set_major_locator(LogLocator(subs=(1, 3)))
-        axes.xaxis.set_major_formatter(StrMethodFormatter("{x:g}"))
-        axes.xaxis.set_minor_formatter(NullFormatter())
-    if labels.log_y:
-        axes.set_yscale("log")
+    _set_scales(axes, labels)
 
     num_lines = len(panel.lines)
     has_bands = sum(any(line.intervals) for line in panel.lines) <= _MAX_BANDS
     for place, line in enumerate(panel.lines):
         style = _choose_style(line, names.index(line.name))
         if line.bars:
+            # The lines stand side by side, centred on each position.
             offset = (place - (num_lines - 1) / 2) * _find_spacing(labels, positions, num_lines)
             _draw_points(axes, _shift(line, labels, offset), style)
-        elif len(line.xs) == 1 and len(positions) > 1:  # such as a last model; the curves have error bars there too
-            num_singles = sum(len(other.xs) == 1 for other in panel.lines[: place + 1])
-            offset = num_singles * _find_spacing(labels, (positions[0], positions[-1]), num_lines)
-            _draw_curve(axes, _shift(line, labels, offset), style, None)
+        elif len(line.xs) == 1 and len(positions) > 1:
+            # A single point among curves, such as a last model, moves right of their error bars and of earlier points.
+            num_single_points = sum(len(other.xs) == 1 for other in panel.lines[: place + 1])
+            offset = num_single_points * _find_spacing(labels, (positions[0], positions[-1]), num_lines)
+            _draw_curve(axes, _shift(line, labels, offset), style, bars=None)
         else:
             bars = None if has_bands else _choose_bars(len(line.xs), place, num_lines)
             _draw_curve(axes, line, style, bars)
@@ -294,10 +293,22 @@ def _draw_panel(axes: Axes, labels: AxisLabels, panel: Panel, names: Sequence[st
     _set_x_ticks(axes, labels, panel, positions)
 
 
+def _set_scales(axes: Axes, labels: AxisLabels) -> None:
+    """Make an axis logarithmic if ``labels`` asks for that. The horizontal one then has ticks at 1, 3, 10 and so on."""
+    if labels.log_x:
+        axes.set_xscale("log")
+        axes.xaxis.set_major_locator(LogLocator(subs=(1, 3)))
+        axes.xaxis.set_major_formatter(StrMethodFormatter("{x:g}"))
+        axes.xaxis.set_minor_formatter(NullFormatter())
+    if labels.log_y:
+        axes.set_yscale("log")
+
+
 def _set_x_ticks(axes: Axes, labels: AxisLabels, panel: Panel, positions: Sequence[float]) -> None:
     """Put the ticks of the horizontal axis at whole numbers, at names, or at the ``positions`` of a few points."""
     if labels.whole_x and not labels.log_x:
         axes.xaxis.set_major_locator(MaxNLocator(integer=True))
+
     if labels.names:
         places = range(len(labels.names))
         if _are_rotated(labels.names):
@@ -318,11 +329,17 @@ def _choose_style(line: Line, index: int) -> dict[str, Any]:
     else:
         linestyle = _DASHES[index // _NUM_COLOURS % len(_DASHES)]
         marker = _MARKERS[index % len(_MARKERS)]
-    return {"color": f"C{index % _NUM_COLOURS}", "linestyle": linestyle if line.is_joined else "none", "marker": marker}
+
+    if not line.is_joined:
+        linestyle = "none"
+    return {"color": f"C{index % _NUM_COLOURS}", "linestyle": linestyle, "marker": marker}
 
 
 def _find_spacing(labels: AxisLabels, positions: Sequence[float], num_lines: int) -> float:
-    """Return the distance between the error bars of neighbouring lines at one of these ``positions``."""
+    """Return the distance between the error bars of neighbouring lines at one of these ascending ``positions``.
+
+    On a logarithmic axis, the distance is one between logarithms.
+    """
     scaled = [math.log(x) for x in positions if x > 0] if labels.log_x else positions
     smallest_gap = min((high - low for low, high in itertools.pairwise(scaled)), default=1)
 
@@ -349,6 +366,7 @@ def _list_interval_ends(line: Line) -> npt.NDArray[np.float64]:
 
 
 def _draw_error_bars(axes: Axes, line: Line, chosen: slice, colour: str) -> None:
+    """Draw the intervals of a line's ``chosen`` points as error bars."""
     xs = line.xs[chosen]
     ys = np.array(line.ys[chosen])
     errors = np.abs(_list_interval_ends(line)[:, chosen] - ys)
@@ -375,11 +393,15 @@ def _draw_points(axes: Axes, line: Line, style: dict[str, Any]) -> None:
 
 
 def _choose_bars(num_points: int, place: int, num_lines: int) -> slice:
-    """Return which points of a curve get error bars. Each ``place`` has its own offset, so bars rarely overlap."""
+    """Return which points of a curve get error bars: evenly spaced ones, counted back from the curve's end.
+
+    ``place`` is the curve's index in its panel. Each curve begins another number of points before the end, so that the
+    bars of different curves rarely overlap.
+    """
     stride = max(num_points // _BARS_PER_CURVE, num_lines)
-    offset = (place * stride // num_lines) % max(1, num_points)
-    last = num_points - 1 - offset
-    return slice(last % stride, last + 1, stride)
+    offset_from_end = (place * stride // num_lines) % max(1, num_points)
+    last_index = num_points - 1 - offset_from_end
+    return slice(last_index % stride, last_index + 1, stride)
 
 
 def _draw_curve(axes: Axes, line: Line, style: dict[str, Any], bars: slice | None) -> None:

@@ -93,9 +93,11 @@ def _estimate_reference(context: AttackContext, expected_model: Vector, *, uses_
     if not uses_common or common is None:
         return _descend(context, expected_model, _draw_examples(context))
 
+    # If the common examples are fewer than a validator's sample, they are repeated.
     rows = np.resize(np.arange(len(common)), max(len(common), REFERENCE_EXAMPLES))
-    changes = [context.train(model, common[rows]) - model for model in (context.model, expected_model)]
-    return _resize(changes[0], 1.0) + _resize(changes[1], 1.0)
+    change_at_parent = context.train(context.model, common[rows]) - context.model
+    change_at_expected = context.train(expected_model, common[rows]) - expected_model
+    return _resize(change_at_parent, 1.0) + _resize(change_at_expected, 1.0)
 
 
 DIRECTIONS: Mapping[str, Callable[[AttackContext, Vector, int], Vector]] = {

@@ -383,10 +383,12 @@ class AdaptiveCollusion(Collusion):
 
         entries = validator.get_state().core.trust.entries
         honest_trainers = sorted(entries.keys() - validator.trainers, key=lambda key: (entries[key].trust, key))
-        victims = honest_trainers[: (len(entries) - 1) // 2]
+        largest_minority = (len(entries) - 1) // 2
+        victims = honest_trainers[:largest_minority]
 
         # The victims' scores set the usual size. At a third of the highest, the attackers get the largest gain.
-        blame = highest * PPM // MAX_GAIN // validator.score_step * validator.score_step
+        usual_size = highest * PPM // MAX_GAIN
+        blame = usual_size // validator.score_step * validator.score_step  # rounded down to whole steps
         return -blame if header.trainer in victims else 0
 
     def falsify_model(self, measured: Measurement) -> Measurement:

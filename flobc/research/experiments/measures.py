@@ -109,7 +109,8 @@ class TrialResult:
 
         times_ms = [0, *self.get_column("virtual_ms")]
         longest_round_ms = max((end - start for start, end in itertools.pairwise(times_ms)), default=0)
-        return bool(self.record["virtual_ms"] - times_ms[-1] > _STALL_FACTOR * longest_round_ms)
+        since_last_block_ms = self.record["virtual_ms"] - times_ms[-1]
+        return bool(since_last_block_ms > _STALL_FACTOR * longest_round_ms)
 
     def get_column(self, name: str) -> list[Any]:
         """Return one value per round."""
@@ -192,8 +193,9 @@ def _until_target(read: Callable[[RoundTest], float], num_rounds: int = 1) -> Co
             return None
 
         for end in range(num_rounds, len(tests) + 1):
-            if statistics.fmean(test.accuracy for test in tests[end - num_rounds : end]) >= target:
-                return read(tests[end - 1])
+            window = tests[end - num_rounds : end]
+            if statistics.fmean(test.accuracy for test in window) >= target:
+                return read(window[-1])
         return MISSED
 
     return _of_curve(compute)
@@ -257,17 +259,18 @@ def _get_seconds(test: RoundTest) -> float:
 
 
 def _compute_attackers_weight(trial: TrialResult, _: float | None) -> float | None:
-    """Return the attackers' share of all weight that entered the model, or None without attackers or steps.
+    """Return the attackers' share of all weight that entered the model, in percent.
 
-    A mean over blocks would fall with each block that takes no step, so attackers who stall a chain would look weak.
-    A median or a plug-in's step has no true weights, and so no value either.
+    This is not a mean over blocks. That would fall with each block that takes no step, so attackers who stall a chain
+    would look weak. The result is None without attackers or steps, and for a median or a plug-in's step, which have no
+    true weights.
     """
     sum_attackers = _of_trainers("mean_weight", choose=bool, combine=sum)  # only attackers have an attack's name
     attackers_percent = sum_attackers(trial, None)
-    total = sum(trial.record["trainers"]["mean_weight"])
-    if attackers_percent is None or not total or trial.record.get("has_nominal_weights"):
+    total_weight = sum(trial.record["trainers"]["mean_weight"])
+    if attackers_percent is None or not total_weight or trial.record.get("has_nominal_weights"):
         return None
-    return min(_PERCENT, attackers_percent / total)
+    return min(_PERCENT, attackers_percent / total_weight)
 
 
 def _compute_gain(trial: TrialResult, baseline: float | None) -> float | None:

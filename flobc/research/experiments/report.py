@@ -157,16 +157,20 @@ def _describe_missing_seeds(counts: Sequence[int], part_results: PartResults) ->
 
     The reader must know this, because the seeds without a value are often those that went wrong.
     """
-    fewest = min(filter(None, counts), default=part_results.num_seeds)
-    return f"as few as {fewest} of {part_results.num_seeds} seeds" if fewest < part_results.num_seeds else ""
+    num_seeds = part_results.num_seeds
+    fewest = min((count for count in counts if count), default=num_seeds)  # a point without seeds has no mean
+    return f"as few as {fewest} of {num_seeds} seeds" if fewest < num_seeds else ""
 
 
 def _build_trust(_: Chart, part_results: PartResults, selection: dict[str, str]) -> Iterator[Line]:
     """Yield a line for each trainer. A trainer that attacks with any seed is marked, and named with its attack."""
     results = _list_results(part_results, selection)
     for trainer, curve in enumerate(build_trust_curves(results)):
-        attacks = sorted({result.record["trainers"]["attack"][trainer] for result in results} - {"", None})
-        yield replace(_build_line(f"trainer {trainer}", curve), is_marked=bool(attacks), remark=", ".join(attacks))
+        attack_by_seed = [result.record["trainers"]["attack"][trainer] for result in results]
+        attacks = sorted({attack for attack in attack_by_seed if attack})
+
+        line = _build_line(f"trainer {trainer}", curve)
+        yield replace(line, is_marked=bool(attacks), remark=", ".join(attacks))
 
 
 def _build_points(chart: Chart, part_results: PartResults, selection: dict[str, str]) -> Iterator[Line]:
@@ -186,6 +190,7 @@ def _build_points(chart: Chart, part_results: PartResults, selection: dict[str, 
             selected_points = part_results.select_points({**line_selection, axis.name: point.name})
             sample = part_results.get_sample(selected_points, str(chart.measure))
             seed_counts.append(len(sample.values))
+
             if sample.estimate is not None:
                 xs.append(x)
                 estimates.append(sample.estimate)
@@ -213,9 +218,11 @@ def _draw_heat_map(chart: Chart, part_results: PartResults, path: Path) -> bool:
     seed_counts = []
 
     def get_mean(selection: dict[str, str], row: str, column: str) -> float | str | None:
+        """Return a cell's mean, a text that counts its misses, or None without values. Note its number of seeds."""
         points = part_results.select_points({**selection, column_axis.name: column, row_axis.name: row})
         sample = part_results.get_sample(points, str(chart.measure))
         seed_counts.append(len(sample.values))
+
         if sample.num_missed:
             return f"{sample.num_missed} of {len(sample.values)}\nmiss"
         return None if sample.estimate is None else sample.estimate.mean

@@ -212,11 +212,13 @@ def choose_trials(trials: Sequence[Trial], only: str | Sequence[str]) -> list[Tr
     names = [trial.name for trial in trials]
     chosen_names: set[str] = set()
     for text in _list_patterns(only):
-        pattern = text if any(sign in text for sign in "*?[") else f"*{text}*"
+        has_wildcard = any(wildcard in text for wildcard in "*?[")
+        pattern = text if has_wildcard else f"*{text}*"
         matching_names = [name for name in names if fnmatch.fnmatchcase(name, pattern)]
         if not matching_names:
             raise UsageError(f"No trial matches --only {text}{suggest(text, names)} --list shows all {len(names)}.")
         chosen_names.update(matching_names)
+
     return [trial for trial in trials if trial.name in chosen_names]
 
 

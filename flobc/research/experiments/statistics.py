@@ -60,7 +60,9 @@ class Sample:
             return f"{self.estimate}{unit}"
 
         misses = f"a miss in {self.num_missed} of {len(self.values)} seeds"
-        return f"{misses} (others: {show_digits(statistics.fmean(self.finite))}{unit})" if self.finite else misses
+        if not self.finite:
+            return misses
+        return f"{misses} (others: {show_digits(statistics.fmean(self.finite))}{unit})"
 
 
 @dataclass(frozen=True)
@@ -162,8 +164,12 @@ def build_bytes_curve(results: Sequence[TrialResult]) -> Curve:
         return Curve((), ())
 
     curve = build_round_curve(results)
-    columns = [result.get_column("trainer_bytes") for result in results]
-    megabytes = [statistics.fmean(column[int(height) - 1] for column in columns) / 1e6 for height in curve.xs]
+    bytes_by_seed = [result.get_column("trainer_bytes") for result in results]
+
+    megabytes = []
+    for height in curve.xs:
+        index = int(height) - 1  # the columns begin with block 1
+        megabytes.append(statistics.fmean(column[index] for column in bytes_by_seed) / 1e6)
     return replace(curve, xs=tuple(megabytes))
 
 
@@ -285,12 +291,15 @@ def _judge(sample: Sample, holds: Callable[[float], bool]) -> Outcome:
 def _judge_with_misses(sample: Sample, holds: Callable[[float], bool]) -> Outcome:
     """Judge a condition on a sample that has no mean, because some seeds have missed their target.
 
-    Misses refute the condition if they all speak against it. They prove it only if every other seed satisfies it too.
+    A miss is an infinite value. The condition is not met if it fails for all of these, and met if it holds for every
+    seed. Otherwise the outcome is a tie.
     """
     infinities = [value for value in sample.values if math.isinf(value)]
     if infinities and not any(map(holds, infinities)):
         return "not met"
-    return "met" if all(map(holds, sample.values)) else "tie"  # no condition holds for NaN, where both sides miss
+
+    # A difference between two misses is NaN, for which no condition holds.
+    return "met" if all(map(holds, sample.values)) else "tie"
 
 
 def _check_bound(claim: Claim, samples: dict[str, Sample]) -> tuple[list[Outcome], str]:
@@ -304,11 +313,11 @@ def _check_bound(claim: Claim, samples: dict[str, Sample]) -> tuple[list[Outcome
     sign = 1 if is_upper else -1
 
     def rank(name: str) -> tuple[int, float]:
-        """Order points by their misses that speak against the claim, and then by their means."""
+        """Return a key that is largest for the worst point: its misses that violate the bound, and then its mean."""
         sample = samples[name]
-        num_against = sample.values.count(sign * MISSED)
-        mean = statistics.fmean(sample.finite) if sample.finite else -sign * MISSED
-        return num_against, sign * mean
+        num_violating_misses = sample.values.count(sign * MISSED)
+        signed_mean = sign * statistics.fmean(sample.finite) if sample.finite else -math.inf
+        return num_violating_misses, signed_mean
 
     outcomes = {name: _judge(sample, lambda value: sign * value <= sign * bound) for name, sample in samples.items()}
 
@@ -379,9 +388,9 @@ def _get_sample(claim: Claim, part_results: PartResults, name: str) -> Sample:
         return part_results.get_sample(points, claim.measure)
 
     subtracted_points = part_results.select_points({**over_selection, **claim.less})
-    return _subtract(
-        part_results.get_values(points, claim.measure), part_results.get_values(subtracted_points, claim.measure)
-    )
+    values = part_results.get_values(points, claim.measure)
+    subtracted_values = part_results.get_values(subtracted_points, claim.measure)
+    return _subtract(values, subtracted_values)
 
 
 def _subtract(values: Mapping[int, float], others: Mapping[int, float]) -> Sample:

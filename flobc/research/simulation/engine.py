@@ -387,10 +387,12 @@ class SimulationEngine:
     def _build_scorer(self, kind: type[LocalScorer], index: int) -> LocalScorer:
         """Return the scorer of a validator, and note if it refuses the common examples."""
         deps = self._deps
-        public = PublicDirections(self._engine, deps.stores.open_sketches(index), deps.prepared.validators[index])
-        scorer = kind(self._engine, deps.shards.validators[index], public, deps.shards.common_examples)
+        identity = deps.prepared.validators[index]
+        public_directions = PublicDirections(self._engine, deps.stores.open_sketches(index), identity)
+        scorer = kind(self._engine, deps.shards.validators[index], public_directions, deps.shards.common_examples)
+
         if scorer.refusal:
-            name = deps.prepared.names[deps.prepared.validators[index].public_key]
+            name = deps.prepared.names[identity.public_key]
             self.refusals[index] = f"{name} {describe_unused(scorer.refusal)}"
         return scorer
 

@@ -160,13 +160,8 @@ class FaultyEngine(SimulationEngine):
         return self._rounds in self.collector.tests
 
     def _explain_stop(self) -> str:
-        # A validator that has read to the log's end must have the log's state, unless it has missed a record.
-        diverged_names = [
-            self.state.get_name(self._deps.prepared.validators[index].public_key)
-            for index, validator in sorted(self._validators.items())
-            if validator.offset == self.log.offset
-            and validator.follower.state.core.log_digest != self.state.core.log_digest
-        ]
+        """Return a message that says why the chain has stopped before its last round."""
+        diverged_names = self._list_diverged_validators()
         if len(diverged_names) > self.state.faulty:
             return (
                 f"The chain stopped at height {self.state.height}: {', '.join(diverged_names)} have missed a record of "
@@ -178,6 +173,15 @@ class FaultyEngine(SimulationEngine):
             return reason
         when = f"after {self.clock.now_ms / 1000:g} s of virtual time"
         return f"{reason} ({when}; the scenario shows which nodes were cut off, crashed or silent.)"
+
+    def _list_diverged_validators(self) -> list[str]:
+        """Return the names of the validators that have read the log to its end, but have missed a record of it."""
+        names = []
+        for index, validator in sorted(self._validators.items()):
+            is_at_end = validator.offset == self.log.offset
+            if is_at_end and validator.follower.state.core.log_digest != self.state.core.log_digest:
+                names.append(self.state.get_name(self._deps.prepared.validators[index].public_key))
+        return names
 
     def _start(self, node: Node) -> None:
         """Start or restart a node, unless it runs already. A trainer that had left announces its return."""

@@ -483,9 +483,8 @@ class RunResult:
         """The heights of the models whose ``monitor`` on the test set is better than that of ``best_height``."""
         if self.best is None:
             return []
-        return list_better_tested(
-            self.tests, self.best, get_monitored(self.state.genesis, self.prepared.settings.monitor)
-        )
+        monitored = get_monitored(self.state.genesis, self.prepared.settings.monitor)
+        return list_better_tested(self.tests, self.best, monitored)
 
     @cached_property
     def best_vector(self) -> Vector:

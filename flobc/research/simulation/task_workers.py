@@ -118,19 +118,22 @@ class TaskInProcesses(RemoteTraining):
         return self._call_in_worker(measure, vector, examples)
 
     def train_updates(self, coding: UpdateCoding, base: Vector, trainings: Sequence[Training]) -> list[TrainedUpdate]:
-        """Call the function ``train_updates`` in a worker process, and pass the signals to stop on to it."""
+        """Call the function ``train_updates`` in a worker process. It stops early once all trainings are stopped."""
         trainings = [_load_residual(training) for training in trainings]
         signals = [training.stop for training in trainings if training.stop is not None]
         if not signals:
             return self._call_in_worker(train_updates, coding, base, trainings)
 
+        # The worker would get mere copies of the signals, so it gets one signal that is set through a file.
         with tempfile.TemporaryDirectory(prefix="flobc-stop-") as folder:
-            signal = _FileSignal(max(signal.get_max_steps() for signal in signals), Path(folder, "stop"))
-            arguments = (coding, base, [replace(training, stop=signal) for training in trainings])
+            max_steps = max(signal.get_max_steps() for signal in signals)
+            file_signal = _FileSignal(max_steps, Path(folder, "stop"))
+            arguments = (coding, base, [replace(training, stop=file_signal) for training in trainings])
             job = self._pool.submit(_call_with_task, train_updates, cloudpickle.dumps(arguments))
+
             while wait([job], _STOP_POLL_S).not_done:
                 if all(training.is_stopped() for training in trainings):
-                    signal.set()
+                    file_signal.set()
             return self._pool.get_result(job)
 
     def close(self) -> None:

@@ -138,15 +138,20 @@ class TrainingPool:
         if pending.is_over:
             return
 
+        # The training is assumed to have as many steps as the last complete one, and all of them take equally long.
         training = pending.training
-        all_steps = self._steps_by_size.get(len(training.shard), self._last_steps)
+        total_steps = self._steps_by_size.get(len(training.shard), self._last_steps)
         duration_ms = pending.due_ms - pending.started_ms
-        steps = max(1, divide_up((self._clock.now_ms - pending.started_ms) * all_steps, duration_ms))
-        due_ms = max(self._clock.now_ms, pending.started_ms + divide_up(duration_ms * steps, all_steps))
+        elapsed_ms = self._clock.now_ms - pending.started_ms
+        steps_begun = max(1, divide_up(elapsed_ms * total_steps, duration_ms))
+        due_ms = max(self._clock.now_ms, pending.started_ms + divide_up(duration_ms * steps_begun, total_steps))
 
-        stopped = replace(pending, training=replace(training, stop=StopSignal(steps)), due_ms=due_ms)
+        stopped = replace(pending, training=replace(training, stop=StopSignal(steps_begun)), due_ms=due_ms)
         pending.is_over = True
-        if training.start is None:  # only a further training's progress is carried, so this one needs no computing
+
+        # A trainer keeps the progress of a stopped training only if that continued from its own vector. One that
+        # started from the certified model need not be computed.
+        if training.start is None:
             self._clock.call_later(due_ms - self._clock.now_ms, functools.partial(stopped.deliver, None))
         else:
             self._enqueue(stopped)
@@ -199,12 +204,16 @@ class TrainingPool:
             self._submit(block[start : start + pass_size])
 
     def _may_compute(self, pending: _PendingTraining) -> bool:
-        """Return whether a training may be computed now, although it may be stopped before it is due.
+        """Return whether a training may be computed now, which can be before it is due.
 
-        It is then computed again with fewer steps. That is impossible for a script, which cannot take steps back.
+        A training that continues from the trainer's own vector may still be stopped, and is then computed again with
+        fewer steps. A script cannot take steps back, so such a training of a script must wait until it is due.
         """
-        is_further_training = pending.training.start is not None and pending.training.stop is None
-        return pending.due_ms <= self._clock.now_ms or not (self._runs_scripts and is_further_training)
+        if pending.due_ms <= self._clock.now_ms:
+            return True
+
+        may_be_recomputed = pending.training.start is not None and pending.training.stop is None
+        return not (self._runs_scripts and may_be_recomputed)
 
     def _submit(self, pending_trainings: list[_PendingTraining]) -> None:
         """Compute trainings in one job, and deliver each result at the time at which it is due."""
@@ -215,7 +224,7 @@ class TrainingPool:
         def schedule_deliveries(outcomes: list[tuple[Any, int] | None]) -> None:
             for pending, outcome in zip(pending_trainings, outcomes, strict=True):
                 result, steps = outcome or (None, 0)
-                if steps and pending.training.stop is None:
+                if steps and pending.training.stop is None:  # ``_stop`` needs the length of a complete training
                     self._steps_by_size[len(pending.training.shard)] = steps
                     self._last_steps = steps
 
