@@ -351,7 +351,7 @@ class PerformanceSummary:
         return cautions
 
     def _list_decisive_sites(self, stratum: Stratum) -> Iterator[str]:
-        """Yield a sentence for each site that alone moves the headline beyond all other sites' intervals (RESULTS-21).
+        """Yield a caution for each site that moves the pooled value beyond all other sites' intervals (RESULTS-21).
 
         A site states its own number of patients, which is its weight. So one false report can decide a pooled value.
         """
@@ -361,9 +361,13 @@ class PerformanceSummary:
             return
 
         for line in stratum.sites:
-            others = [interval for name, interval in intervals.items() if name != line.name]
-            ends = [end for interval in others for end in interval.ends or (interval.value,)]
-            if line.name in intervals and not min(ends) <= pooled.value <= max(ends):
+            if line.name not in intervals:
+                continue
+
+            # A site without a confidence interval counts with its value alone.
+            other_intervals = [interval for name, interval in intervals.items() if name != line.name]
+            other_ends = [end for interval in other_intervals for end in interval.ends or (interval.value,)]
+            if not min(other_ends) <= pooled.value <= max(other_ends):
                 yield (
                     f"The pooled {self.get_title(self.main)} depends on the report of {line.name}, which states "
                     f"{line.patients:,} of the {stratum.pooled.patients:,} patients; "

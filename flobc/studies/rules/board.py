@@ -137,12 +137,17 @@ class Board:
         return bool(self.refusals.get(record.site, {}).get(record.digest))
 
     def is_muted(self, site: bytes, kind: str = Proposal.__name__) -> bool:
-        """Return whether a member's invalid records have used up their quota, so that those of a kind are dropped.
+        """Return whether the board drops a member's records of this kind, because it has signed too many invalid ones.
 
-        Changes have a second quota, because only a change ends this, and it may need this member's approval.
+        For a Change, the limit is twice the quota. Only a new version of the federation unmutes a member, and that may
+        need this member's own approval.
         """
-        num_quotas = 2 if kind == Change.__name__ else 1
-        return kind in _COSTLY_KINDS and sum(self.refusals.get(site, {}).values()) >= num_quotas * QUOTA_BYTES
+        if kind not in _COSTLY_KINDS:
+            return False
+
+        refused_bytes = sum(self.refusals.get(site, {}).values())
+        limit_bytes = 2 * QUOTA_BYTES if kind == Change.__name__ else QUOTA_BYTES
+        return refused_bytes >= limit_bytes
 
     def get_name(self, site: bytes) -> str:
         """Return the name of a present or former member."""
@@ -210,6 +215,7 @@ def apply_record(board: Board, data: bytes) -> Board:
 
 def _apply_signed(board: Board, record: BoardRecord) -> Board:
     """Return the state after a new record of a known kind that a member has signed."""
+    # A refusal costs its signer nothing, unless the board has begun to decode a record of a costly kind.
     cost_bytes = 0
     try:
         _require_expected(board, record)
@@ -219,7 +225,8 @@ def _apply_signed(board: Board, record: BoardRecord) -> Board:
     except _QuotaError as error:
         return _refuse(board, record, cost_bytes, "excessive", str(error))
     except IgnoredReportError as error:
-        return _refuse(_note_ignored_report(board, record, error.defect), record, cost_bytes, "invalid", str(error))
+        board_with_note = _note_ignored_report(board, record, error.defect)
+        return _refuse(board_with_note, record, cost_bytes, "invalid", str(error))
     except RemoteProtocolError as error:
         return _refuse(board, record, cost_bytes, "malformed", str(error))
     except UsageError as error:
@@ -240,7 +247,8 @@ def _require_expected(board: Board, record: BoardRecord) -> None:
         name = board.get_name(record.site)
         raise _QuotaError(f"{name} has signed too many invalid records; see `flobc docs sites quota`")
     if record.kind in (Proposal.__name__, Report.__name__):
-        _update_quota(board, record)
+        _update_quota(board, record)  # only for its error; the caller charges the record once it is accepted
+
     if record.kind not in (Start.__name__, Report.__name__) or record.study in board.other_versions:
         return
 
@@ -252,10 +260,15 @@ def _require_expected(board: Board, record: BoardRecord) -> None:
 
 
 def _refuse(board: Board, record: BoardRecord, cost_bytes: int, defect: Defect, problem: str) -> Board:
-    """Ignore a member's record, and remember it once. Anyone can repeat a record, so copies count against nobody."""
+    """Return the board after it has ignored a member's record, and charged ``cost_bytes`` to that member.
+
+    The refusal is stored by the record's digest. Any client can repeat a record, so copies must not count again.
+    """
     refusals = board.refusals.get(record.site, {})
-    if cost_bytes or (record.digest not in refusals and len(refusals) < MAX_REFUSALS):
-        board = replace(board, refusals={**board.refusals, record.site: {**refusals, record.digest: cost_bytes}})
+    is_new_with_room = record.digest not in refusals and len(refusals) < MAX_REFUSALS
+    if cost_bytes or is_new_with_room:
+        new_refusals = {**refusals, record.digest: cost_bytes}
+        board = replace(board, refusals={**board.refusals, record.site: new_refusals})
     return _ignore(board, defect, problem)
 
 

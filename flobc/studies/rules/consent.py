@@ -975,8 +975,12 @@ def list_lost_starts(state: SiteState, board: Board, awaiting: Container[bytes])
     """
     for participation in state.participations:
         study = board.studies.get(participation.study)
-        is_needed = participation.end is None or (participation.finished_s and participation.study in awaiting)
-        if participation.proof and participation.has_readable_proof and is_needed and not (study and study.started):
+        if study and study.started:
+            continue
+
+        awaits_reports = participation.finished_s and participation.study in awaiting
+        is_needed = participation.end is None or awaits_reports
+        if participation.proof and participation.has_readable_proof and is_needed:
             yield participation.proof
 
 
@@ -1174,17 +1178,20 @@ def _list_own_names(state: SiteState, board: Board) -> set[str]:
 
 
 def _list_forgotten(state: SiteState, board: Board) -> Iterator[tuple[ProposedStudy, str, Consent]]:
-    """Yield each consent under this site's name that only the board has, with its study and that name."""
+    """Yield the study, the site's name and the consent for each own consent that the board has, but the state lacks."""
     remembered_ids = {item.study for item in state.participations if item.consent is not None}
     own_names = _list_own_names(state, board)
     for study in board.studies.values():
         if study.proposed.id in remembered_ids:
             continue
 
-        # A board that has lost its records may have a consent only within the Start.
         consents = {name: decode_body(Consent, study.consents[name]) for name in own_names & study.consents.keys()}
-        consents |= study.started.consents if study.started else {}
-        yield from ((study.proposed, name, consent) for name, consent in consents.items() if name in own_names)
+        if study.started:  # a board that has lost its records may have a consent only within the Start
+            consents |= study.started.consents
+
+        for name, consent in consents.items():
+            if name in own_names:
+                yield study.proposed, name, consent
 
 
 def _find_old_forgotten(state: SiteState, board: Board) -> dict[bytes, OtherVersion]:

@@ -141,7 +141,10 @@ class Presence:
         }
 
     def _count_arrival(self, member_key: bytes, num_members: int, now_s: int) -> None:
-        """Note a flood. Its heartbeats still count, because otherwise replays could make a member look offline."""
+        """Count a member's heartbeat, and note a flood if too many have arrived within ``OFFLINE_S``.
+
+        The heartbeats of a flood are still used, because otherwise replays could make a member look offline.
+        """
         if not _is_within(self._counting_since_s, now_s, OFFLINE_S):
             self._num_arrived.clear()
             self._counting_since_s = now_s

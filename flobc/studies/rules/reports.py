@@ -113,14 +113,18 @@ def read_report(study: StartedStudy, record: BoardRecord) -> Report:
 def find_reported_model(
     study: StartedStudy, reports: Mapping[str, Report], statuses: Mapping[str, Status]
 ) -> bytes | None:
-    """Return the model that more than half of a study's sites report, or None. A chain, if present, decides instead.
+    """Return the model that more than half of a study's sites report, or None.
 
-    A site without a report counts too, unless it has signed that it left. So dropping records can leave a study without
-    a model, but cannot give it another one (STUDY-31).
+    A reader that has the study's chain takes the model from the chain instead.
+
+    A site without a report counts among the sites too, unless it has signed that it left. So dropping records can leave
+    a study without a model, but cannot give it another one (STUDY-31).
     """
     departed_sites = {name for name, status in statuses.items() if status.state not in ("running", "finished")}
-    num_remaining = len(study.consents.keys() - (departed_sites - reports.keys()))
-    # A proposer's Stop makes all others leave, after which its own report would be the majority.
+    departed_without_report = departed_sites - reports.keys()
+    num_remaining = len(study.consents.keys() - departed_without_report)
+
+    # A proposer's Stop makes all others leave. Without this lower limit, its own report would then be the majority.
     num_sites = max(num_remaining, study.proposed.proposal.min_sites)
 
     counts = Counter(report.model for report in reports.values())

@@ -107,7 +107,7 @@ def _read_public_examples(settings: ResolvedSettings, task: Task, path: Path) ->
     if has_capability(task, FileReadingTask):
         return task.read_examples(source, path)
 
-    # Of few public examples, one part would lack classes.
+    # The public examples may be few, so two splits are joined. One alone might lack a class.
     splits = task.load(source)
     parts = (splits.train, splits.validation)
     if any(isinstance(part, DatasetExamples) for part in parts):  # these cannot be joined, and may be augmented
@@ -116,7 +116,7 @@ def _read_public_examples(settings: ResolvedSettings, task: Task, path: Path) ->
 
 
 def _require_all_classes(common: CommonExamples, task: Task) -> None:
-    """Check that no class of a no-code task is missing, because the review would promise too much."""
+    """Raise UsageError if the examples lack a class of a no-code task, because the review would overstate them."""
     classes = list_classes(task.get_encoding()) if has_capability(task, ExplainedTask) else []
     missing_classes = [name for number, name in enumerate(classes) if number not in common.classes]
     if missing_classes:
@@ -124,7 +124,11 @@ def _require_all_classes(common: CommonExamples, task: Task) -> None:
 
 
 def _fit_into_proposal(common: CommonExamples | None) -> CommonExamples | None:
-    """Return the examples, or fewer of each class if a proposal has no room for all."""
+    """Return the examples, or fewer of each class if a proposal has no room for all.
+
+    Raises:
+        UsageError: If even the fewer examples are too large.
+    """
     if common is None or len(encode_common_examples(common)) <= _MAX_BYTES:
         return common
 

@@ -153,7 +153,10 @@ class SiteDirectory:
         return [*self.public.glob(f"{RESULTS}/*/{MODEL}"), *self.root.glob("models/*"), *self._list_given_vectors()]
 
     def drop_given_vectors(self, needed: Iterable[bytes], now_s: float) -> None:
-        """Delete the vectors that researchers have given the site, except new ones and those with these digests."""
+        """Delete the vectors that researchers have given the site, unless their digests are ``needed``.
+
+        A vector stays for at least ``_PROPOSING_S``, because its proposal may not have reached the board yet.
+        """
         needed_names = set(map(name_given_vector, needed))
         for path in self._list_given_vectors():
             with suppress(OSError):  # the next call tries again

@@ -57,14 +57,18 @@ def examine_site(overview: Overview, now_s: int, root: Path | None = None) -> It
 
 
 def _describe_signers(overview: Overview) -> str:
-    """Return who has signed the ignored records, and who can name the writers of the others, after a space."""
-    signers = [
-        f"{name} ({count}{' or more' if count >= MAX_REFUSALS else ''})" for name, count in overview.ignored_by.items()
-    ]
-    sentence = f" Without copies, they are signed by {', '.join(signers)}." if signers else ""
-    if sum(overview.ignored.values()) >= sum(overview.ignored_by.values()) + MAX_REFUSALS:
-        sentence += " Kafka's operator sees in its quota metrics which user writes so many."
-    return sentence
+    """Return sentences about the origin of the ignored records. Each begins with a space, and there may be none."""
+    signers = []
+    for name, count in overview.ignored_by.items():
+        is_capped = count >= MAX_REFUSALS
+        signers.append(f"{name} ({count} or more)" if is_capped else f"{name} ({count})")
+    sentences = f" Without copies, they are signed by {', '.join(signers)}." if signers else ""
+
+    # The board cannot attribute the other records, such as copies and forgeries, to any member.
+    num_unattributed = sum(overview.ignored.values()) - sum(overview.ignored_by.values())
+    if num_unattributed >= MAX_REFUSALS:
+        sentences += " Kafka's operator sees in its quota metrics which user writes so many."
+    return sentences
 
 
 def _examine_members(overview: Overview) -> Iterator[CheckResult]:

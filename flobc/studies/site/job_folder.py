@@ -117,9 +117,12 @@ def write_job_input(folder: Path, proposal: Proposal, plan: JobPlan, models: Ite
 
 
 def _write_first_vectors(folder: Path, proposal: Proposal, models: list[Path]) -> None:
-    """Create a folder with those of a study's first vectors that its proposal or one of the site's ``models`` has."""
+    """Create a folder with a study's first vectors, taken from its proposal or else from the site's ``models``.
+
+    A vector that is in neither is left out.
+    """
     genesis = proposal.genesis
-    included = {
+    vectors_in_proposal = {
         genesis.initial_model: proposal.start.vector if proposal.start else proposal.first_model,
         genesis.computed_tensors: proposal.computed_tensors,
     }
@@ -127,11 +130,14 @@ def _write_first_vectors(folder: Path, proposal: Proposal, models: list[Path]) -
     folder.mkdir()
     for digest in genesis.first_vectors:
         target = folder / get_model_name(digest)
-        if included[digest]:
-            target.write_bytes(included[digest])
+        if vectors_in_proposal[digest]:
+            target.write_bytes(vectors_in_proposal[digest])
         elif (source := _find_vector(digest, models)) is not None:
-            copy = shutil.copyfile if source.name == VECTOR else _copy_regular
-            copy(source, target)
+            is_exported_model = source.name == VECTOR  # otherwise a researcher has left the file
+            if is_exported_model:
+                shutil.copyfile(source, target)
+            else:
+                _copy_regular(source, target)
 
 
 def _copy_regular(source: Path, target: Path) -> None:
@@ -139,17 +145,20 @@ def _copy_regular(source: Path, target: Path) -> None:
     if source.is_symlink() or not source.is_file():
         return
 
-    # The flags still hold if the file is replaced after that check.
+    # The file may be replaced after that check. With these flags, opening it follows no link and waits for no pipe.
     descriptor = os.open(source, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
     with open(descriptor, "rb") as file, target.open("wb") as copy:
         shutil.copyfileobj(file, copy)
 
 
 def _find_vector(digest: bytes, models: Iterable[Path]) -> Path | None:
+    """Return the file of the vector with this digest, among given vectors and folders of exported models, or None."""
     for path in models:
         if path.name == name_given_vector(digest):
             return path
-        with suppress(OSError, ValueError, KeyError, TypeError):  # the job checks the digest, and names the remedy
+
+        # A path without a readable manifest is skipped. The job checks the vector, and says what to do without one.
+        with suppress(OSError, ValueError, KeyError, TypeError):
             if json.loads((path / MANIFEST).read_bytes())["model_digest"] == digest.hex():
                 return path / VECTOR
     return None

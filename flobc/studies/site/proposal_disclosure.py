@@ -109,10 +109,22 @@ def find_sample(
 
 
 def require_other_data(root: Path | None, datasets: Mapping[str, DatasetView], common_examples: Path) -> None:
-    """Check that the path of ``--common-examples`` exists, and is no data set of the site. See ``find_sample``."""
+    """Check that the path of ``--common-examples`` exists, and is not one of the site's data sets.
+
+    Args:
+        root: The site's directory, or None if it is on another machine.
+        datasets: All data sets of the site, by name.
+        common_examples: The path to check.
+
+    Raises:
+        UsageError: If the path is missing, or has the site's own data.
+    """
     if not common_examples.exists():
         raise UsageError(f"There is no file or folder {common_examples}; check the path.")
-    if find_sample(root, datasets, "", common_examples, None).examples is None:
+
+    sample = find_sample(root, datasets, name="", data=common_examples, schema=None)
+    is_own_data = sample.examples is None
+    if is_own_data:
         raise UsageError(
             f"{common_examples.name} has the site's own data, and all members would read its rows in the proposal; "
             "give --common-examples public ones."

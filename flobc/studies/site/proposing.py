@@ -180,7 +180,11 @@ def build_proposal(
 
 
 def _add_first_vectors(proposal: Proposal, vectors: Mapping[bytes, Vector], on_too_large: OnTooLarge) -> Proposal:
-    """Return the proposal with those of the task's first vectors that fit into its record (STUDY-34)."""
+    """Return the proposal with those of the task's first vectors that fit into its record (STUDY-34).
+
+    ``on_too_large`` gets the digest and the values of each other one. Of a first model that does not fit, the proposal
+    gets a sketch.
+    """
     genesis = proposal.genesis
     if proposal.start is None:
         first_model = vectors[genesis.initial_model]

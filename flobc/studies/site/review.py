@@ -211,15 +211,17 @@ def _show_common_examples(proposal: Proposal) -> str:
     except DataError:
         return "damaged, or not those of the genesis; no validator will use them"
 
-    names: dict[float, str] = {}
+    class_names: dict[float, str] = {}
     with suppress(ValueError, RecursionError, UsageError):  # there is no schema, or the review calls it damaged
-        names = dict(enumerate(read_encoding(json.loads(proposal.schema), "The schema").label.classes))
+        encoding = read_encoding(json.loads(proposal.schema), "The schema")
+        class_names = dict(enumerate(encoding.label.classes))
 
     labels, counts = np.unique(common.examples.labels, return_counts=True)
-    classes = [
-        f"{count} of {names.get(label, f'class {label}')} ({100 * share:.3g} %)"
-        for label, count, share in zip(labels.tolist(), counts.tolist(), common.shares, strict=True)
-    ]
+    classes = []
+    for label, count, share in zip(labels.tolist(), counts.tolist(), common.shares, strict=True):
+        name = class_names.get(label, f"class {label}")
+        classes.append(f"{count} of {name} ({100 * share:.3g} %)")
+
     more = f", and {len(classes) - _SHOWN_CLASSES} more classes" if len(classes) > _SHOWN_CLASSES else ""
     return (
         f"{', '.join(classes[:_SHOWN_CLASSES])}{more}. All members can read them. Each validator scores with these "
@@ -244,14 +246,19 @@ def describe_tolerance(proposal: Proposal, version: FederationVersion, validator
     """
     differing_keys = [card.key for card in version.cards if card.name in proposal.known_to_differ]
     params = set_known_to_differ(proposal.genesis.params, differing_keys)
-    has_common_examples = False
-    with suppress(DataError):
-        has_common_examples = read_common_examples(proposal) is not None
+    clause = describe_liar_tolerance(params, validators, has_common_examples=_has_valid_common_examples(proposal))
 
-    clause = describe_liar_tolerance(params, validators, has_common_examples=has_common_examples)
     if not is_started and get_fault_tolerance(validators) and not get_fault_tolerance(proposal.min_validators):
         clause += "; without --min-validators 4, the study may start with too few validators to tolerate any"
     return clause
+
+
+def _has_valid_common_examples(proposal: Proposal) -> bool:
+    try:
+        read_common_examples(proposal)
+    except DataError:
+        return False
+    return True
 
 
 def _describe_own_tolerance(review: Review) -> str:

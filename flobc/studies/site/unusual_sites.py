@@ -6,7 +6,7 @@ only its own people see.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import numpy as np
 import numpy.typing as npt
@@ -40,39 +40,51 @@ def advise_on_sites(client: SiteClient, overview: Overview, proposal: Proposal, 
     earlier_study, reports = _find_reports(client, overview, proposal)
     clauses = {name: f"{clause} (table 1 of {earlier_study})" for name, clause in compare_reports(reports).items()}
 
-    has_far_numbers = check is not None and any(
-        (finding.topic, finding.level) == ("units", "warning") for finding in check.findings
-    )
-    if has_far_numbers and overview.name in proposal.trainers:
+    findings = () if check is None else check.findings
+    has_units_warning = any(finding.topic == "units" and finding.level == "warning" for finding in findings)
+    if has_units_warning and overview.name in proposal.trainers:
         clauses.setdefault(overview.name, f"{overview.name} has numbers unlike the study's (this site's check)")
     return advise_known_to_differ(clauses, proposal.known_to_differ)
 
 
 def compare_reports(reports: Mapping[str, SiteFigures]) -> dict[str, str]:
-    """Return by name a clause on how each unusual site differs, from the statistics that the sites have published."""
-    outcomes = [figures.outcome for figures in reports.values() if figures.outcome]
-    # Without a schema, each site numbers the classes that it has. So different lists of classes cannot be compared.
-    class_lists = {tuple(cell.name for cell in outcome.cells) for outcome in outcomes}
-    has_classes = len(class_lists) == 1 and all(outcome.kind == "category" for outcome in outcomes)
-    num_classes = len(outcomes[0].cells) if has_classes else 0
+    """Compare the statistics that sites have published, and return a clause for each unusual site, by its name."""
+    num_classes = _count_common_classes([figures.outcome for figures in reports.values() if figures.outcome])
     inputs = sorted({column.name for figures in reports.values() for column in figures.columns if column.moments})
 
-    sites = {}
-    for name, figures in reports.items():
-        patients = figures.flow.patients or 0
-        class_counts = np.zeros(num_classes)
-        if has_classes and figures.outcome:
-            class_counts = _estimate_counts(figures.outcome, patients)
-
-        moments = {column.name: column.moments for column in figures.columns if column.moments}
-        means = np.array([moments[column].mean if column in moments else np.nan for column in inputs])
-        deviations = np.array([moments[column].deviation if column in moments else np.nan for column in inputs])
-        sites[name] = SiteStatistics(patients, class_counts, means, deviations)
+    sites = {name: _read_statistics(figures, num_classes, inputs) for name, figures in reports.items()}
     return find_unusual_sites(sites)
 
 
+def _count_common_classes(outcomes: Sequence[Characteristic]) -> int:
+    """Return the number of classes if all outcomes are categories with the same list of them, and otherwise 0.
+
+    Without a schema, each site numbers the classes that it has. So different lists of classes cannot be compared.
+    """
+    class_lists = {tuple(cell.name for cell in outcome.cells) for outcome in outcomes}
+    if len(class_lists) != 1 or any(outcome.kind != "category" for outcome in outcomes):
+        return 0
+    return len(outcomes[0].cells)
+
+
+def _read_statistics(figures: SiteFigures, num_classes: int, inputs: Sequence[str]) -> SiteStatistics:
+    """Return a site's statistics of this many classes, and of the columns named in ``inputs``."""
+    patients = figures.flow.patients or 0
+    class_counts = np.zeros(num_classes)
+    if num_classes and figures.outcome:
+        class_counts = _estimate_counts(figures.outcome, patients)
+
+    moments = {column.name: column.moments for column in figures.columns if column.moments}
+    means = np.array([moments[name].mean if name in moments else np.nan for name in inputs])
+    deviations = np.array([moments[name].deviation if name in moments else np.nan for name in inputs])
+    return SiteStatistics(patients, class_counts, means, deviations)
+
+
 def _estimate_counts(outcome: Characteristic, patients: int) -> npt.NDArray[np.float64]:
-    """Return the patients of each class, (C,). A few count as one, and the other hidden cells share the rest."""
+    """Return the number of patients in each class, of shape (C,), with estimates for the hidden cells.
+
+    A cell that is hidden as "few" counts as 1. The other hidden cells share the remaining ``patients`` equally.
+    """
     counts = np.array([1 if cell.is_few else cell.count or 0 for cell in outcome.cells], dtype=np.float64)
     is_unknown = np.array([cell.count is None and not cell.is_few for cell in outcome.cells])
     if is_unknown.any():
@@ -83,12 +95,14 @@ def _estimate_counts(outcome: Characteristic, patients: int) -> npt.NDArray[np.f
 def _find_reports(client: SiteClient, overview: Overview, proposal: Proposal) -> tuple[str, dict[str, SiteFigures]]:
     """Return the name of an earlier study of the same patients, and its statistics of the sites that would train.
 
-    It is the newest of the studies that the most of these sites have reported. Without one, both results are empty.
+    The study with reports from the most of these sites is chosen, and the newest one in a tie. Without such a study,
+    both results are empty.
     """
     trainers = set(proposal.trainers)
     views = [view for view in reversed(overview.studies) if view.dataset == proposal.dataset and view.reported]
+    views.sort(key=lambda view: len(trainers.intersection(view.reported)), reverse=True)  # ties keep their order
 
-    for view in sorted(views, key=lambda view: -len(trainers.intersection(view.reported))):
+    for view in views:
         if _identify_cohort(read_study(client, overview, view).proposal) != _identify_cohort(proposal):
             continue
         if (proof := read_outcome_proof(client, view)) is not None:
@@ -101,6 +115,6 @@ def _find_reports(client: SiteClient, overview: Overview, proposal: Proposal) ->
 def _identify_cohort(proposal: Proposal) -> tuple[object, ...]:
     """Return what decides which patients of a data set a study includes, and what their outcome is."""
     options = find_options(proposal)
-    if options is None:
+    if options is None:  # a study with code, which alone decides that
         return proposal.genesis.task, proposal.genesis.code
     return options.label, options.time, options.where
