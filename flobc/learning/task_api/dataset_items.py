@@ -153,7 +153,8 @@ def split_item(item: Any, label: str | int | None = None, inputs: Sequence[str |
 
     Args:
         item: An item of a dataset, or a collated batch: a tuple, a dictionary, or an object such as a graph.
-        label: The label's name or place. The default is that of ``DatasetExamples``.
+        label: The label's name or place. The default is the second of a pair, ``labels`` or ``label`` of a dictionary,
+            and ``y`` of an object.
         inputs: The names or places of the inputs. The default is all others, except texts and metadata.
 
     Returns:
@@ -171,8 +172,10 @@ def split_item(item: Any, label: str | int | None = None, inputs: Sequence[str |
         label_position = label + len(item) if label < 0 else label
         return _split_entries(dict(enumerate(item)), label_position, inputs)
     if is_tuple and len(item) == 2:
-        return item[0], item[1]
+        is_label_first = label in getattr(item, "_fields", ())[:1]  # a named tuple may have any order
+        return (item[1], item[0]) if is_label_first else (item[0], item[1])
 
+    # An object such as a graph is itself the input, and has its label in an attribute.
     target = getattr(item, str(label or "y"), None)
     if target is not None:
         return item, target

@@ -1,5 +1,7 @@
 """Datasets of other libraries become examples, and loaders divide them in the same way at every node."""
 
+from typing import NamedTuple
+
 import numpy as np
 import pytest
 import torch
@@ -45,6 +47,16 @@ def test_any_dataset_becomes_examples(dataset):
     actual = collect_examples(dataset)
     np.testing.assert_array_equal(actual.features, [features.numpy() for features, _ in PAIRS])
     np.testing.assert_array_equal(actual.labels, np.arange(10) % 2)
+
+
+def test_a_named_pair_may_begin_with_its_label():
+    class Review(NamedTuple):
+        stars: int
+        scores: list[float]
+
+    actual = collect_examples([Review(4, [0.5, 1.5])] * 3, label="stars")
+    assert actual.labels.tolist() == [4, 4, 4]
+    assert actual.features.tolist() == [[0.5, 1.5]] * 3
 
 
 def test_several_inputs_keep_their_names():
