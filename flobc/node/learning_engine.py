@@ -250,7 +250,7 @@ class LearningEngine:
 
         # Caches of whole rounds. Validators in one process are at nearly the same pass, so only the newest one is kept.
         self._built = ByteBoundedMemo[Aggregated](0, lambda _: 1, minimum=1)
-        self._scored = ByteBoundedMemo[EncodedSource](0, lambda _: 1, minimum=int(self._decoded_bytes > 0))
+        self._opened_updates = ByteBoundedMemo[EncodedSource](0, lambda _: 1, minimum=int(self._decoded_bytes > 0))
         self._results = ByteBoundedMemo[RoundResult](4096, lambda result: 32 + len(result.shares))
 
     def hold(self, direction: Direction) -> Direction:
@@ -345,8 +345,10 @@ class LearningEngine:
         """
         cache_key = hashlib.sha256(b"".join(header.update_id for header in headers)).digest()
         open_updates = partial(self._updates.open_updates, headers, self._read_update, self._decoded_bytes)
-        with spread():
-            products = self._updates.multiply(self._scored.get(cache_key, open_updates), reference)
+        with spread():  # over all threads of the pool
+            products = self._updates.multiply(self._opened_updates.get(cache_key, open_updates), reference)
+
+        # The reference stays valid. Only its mapped pages leave this process's memory.
         for direction in reference.directions:
             release(direction.mantissas)
 
@@ -415,7 +417,7 @@ class LearningEngine:
         """Do the work of ``aggregate``, without its cache."""
         # Scoring is over, so what it has cached is freed first.
         self.common_directions.clear()
-        self._scored.clear()
+        self._opened_updates.clear()
 
         restart = closed.template.restart
         if not get_inputs(closed.body):

@@ -78,15 +78,15 @@ class ModelUpdater:
     ) -> None:
         self._genesis = genesis
         self._ledger = ledger
-        self._saved = saved
+        self._store = saved
         self._on_fetch = on_fetch
         self._coding = build_step_coding(genesis)
 
         self._lock = threading.Lock()
-        self._saving = threading.Lock()
+        self._save_lock = threading.Lock()
         self._prefetch: StepPrefetch | None = None
         self._newest = self._load()
-        self._saved_height = None if self._newest is None else self._newest.header.height
+        self._last_save_height = None if self._newest is None else self._newest.header.height
 
     def get(self, head: Header) -> Vector | None:
         """Return the model (float32[D]) of a certified header, or None if no ledger has it.
@@ -106,7 +106,7 @@ class ModelUpdater:
             if self._prefetch is not None and self._prefetch.height <= head.height:
                 self._prefetch = None  # frees the step
             self._newest = _BlockModel(head, model)
-            if self._saved_height is None or abs(head.height - self._saved_height) >= SAVE_BLOCKS:
+            if self._last_save_height is None or abs(head.height - self._last_save_height) >= SAVE_BLOCKS:
                 if is_large(len(model)):  # so that the training does not wait for the disk
                     threading.Thread(target=self.save, name="flobc-save").start()
                 else:
@@ -128,22 +128,23 @@ class ModelUpdater:
             self._prefetch = StepPrefetch(self._ledger, parent.height + 1, digest, self._coding.size_bytes)
 
     def save(self) -> None:
-        """Store the newest model, unless it is stored. A failure is only logged."""
-        with self._saving:
+        """Store the newest model, unless that was already tried. A failure is only logged."""
+        with self._save_lock:
             newest = self._newest
-            if self._saved is None or newest is None or newest.header.height == self._saved_height:
+            if self._store is None or newest is None or newest.header.height == self._last_save_height:
                 return
 
-            self._saved_height = newest.header.height
+            # A failure counts too. Otherwise a full disk would cost a write and a warning in every round.
+            self._last_save_height = newest.header.height
             try:
-                self._saved.save(newest.header, newest.model)
+                self._store.save(newest.header, newest.model)
             except OSError as error:
                 logger.warning("Cannot store the model (%s), so a restart fetches all of it; free disk space.", error)
 
     def _load(self) -> _BlockModel | None:
         """Return the model that was saved before a restart, or None if it is missing, damaged or not its header's."""
         try:
-            stored = None if self._saved is None else self._saved.load()
+            stored = None if self._store is None else self._store.load()
         except (DataError, OSError) as error:
             logger.warning("The stored model is not used: %s", error)
             return None

@@ -162,6 +162,7 @@ def _pack(size: int, read: Callable[[int, int], Float32s], sign_size: float = 0)
     units = np.empty(math.ceil(size / _BLOCK))
 
     def pack_tile(tile: tuple[int, int]) -> float:
+        """Fill this tile's mantissas and units, and return the sum of squares of its rounded numbers."""
         start, stop = tile
         return _round_blocks(read(start, stop), mantissas[start:stop], units[start // _BLOCK :])
 

@@ -401,23 +401,28 @@ def build_shards(settings: ResolvedSettings, task: Task) -> Shards:
 
 
 def find_common_examples(
-    settings: ResolvedSettings, task: Task, splits: Splits | None = None, *, origin: str | None = None
+    settings: ResolvedSettings, task: Task, splits: Splits | None = None, *, override: str | None = None
 ) -> CommonExamples | None:
-    """Return the common examples that ``--common-examples`` names, or None (JOINT-3).
+    """Return the common examples that ``--common-examples`` names (JOINT-3).
+
+    Return None if the chain has none: they are turned off, scoring is not joint, or the task only suggests them and
+    its data is missing or has no classes.
 
     Args:
         settings: The settings of a new chain.
         task: The task, which reads the examples.
         splits: Its data, if that is loaded.
-        origin: A value of ``--common-examples`` that the user gave outside the settings, as for a study.
+        override: A value of ``--common-examples`` that the user gave outside the settings, as for a study.
 
     Raises:
         UsageError: If the examples cannot be read, lack a class of ``splits``, or have no classes although the user
             asked for them.
     """
     # If only the task suggests common examples, and not the user, the chain may do without them.
-    is_suggested = origin is None and settings.sources.get("common_examples") == TASK
-    origin = origin or settings.common_examples
+    is_set_by_task = settings.sources.get("common_examples") == TASK
+    is_suggested = is_set_by_task and override is None
+
+    origin = override or settings.common_examples
     if origin == NO_COMMON_EXAMPLES or settings.params.scoring.mode != "joint":
         return None
 

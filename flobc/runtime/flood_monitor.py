@@ -73,7 +73,7 @@ class _Flood(NamedTuple):
 
 
 def _classify(record: bytes, error: RemoteProtocolError | None) -> tuple[Cause, bytes]:
-    """Return why a record was of no use, and the member that it names. The key is empty if it names none."""
+    """Return why a record was of no use, and the public key of the member that it names, or no bytes."""
     kind = find_kind(record)
     if kind is Join:  # honest newcomers repeat theirs while the chain has no place for them
         return "unsigned", b""
@@ -83,9 +83,10 @@ def _classify(record: bytes, error: RemoteProtocolError | None) -> tuple[Cause, 
             return "strangers", b""
         return "forged", error.claimed_sender
 
-    if kind is None or SENDING_RULES[kind].senders is None:
-        return "unsigned", b""
-    return "signed", get_sender(record)
+    is_signed_kind = kind is not None and SENDING_RULES[kind].senders is not None
+    if is_signed_kind:
+        return "signed", get_sender(record)
+    return "unsigned", b""
 
 
 class FloodMonitor:

@@ -34,12 +34,15 @@ def require(condition: object, problem: str) -> None:
 
 @contextmanager
 def explaining(failure: str, remedy: str = "") -> Iterator[None]:
-    """Context manager: make a sentence of a check's problem, as "``failure``, because PROBLEM; ``remedy``."."""
+    """Context manager: turn the error of a check into a DataError with a whole sentence.
+
+    The sentence is "FAILURE, because PROBLEM; REMEDY.", where the problem is the message of the check.
+    """
     try:
         yield
     except VersionError:  # it has its own remedy
         raise
-    except UsageError as error:
+    except UsageError as error:  # a DataError is one too
         problem = str(error).removesuffix(".")
         advice = f"; {remedy}" if remedy else ""
         raise DataError(f"{failure}, because {problem}{advice}.") from error

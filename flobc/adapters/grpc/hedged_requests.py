@@ -277,22 +277,26 @@ class _HedgedRequest(Generic[T]):
     def _step(self) -> None:
         """Ask another server if that is due, and then wait until an attempt ends or the next decision is due."""
         attempts = self._attempts
-        interval_s = max(self._servers.timeouts.hedge_s, self._patience_s)
-        if self._waiting and (not attempts.running or time.monotonic() >= self._changed_s + interval_s):
+        if self._waiting and (not attempts.running or time.monotonic() >= self._next_server_due_s):
             self._add_server()
 
         if len(attempts.running) > 1:
             timeout_s = _TRIAL_POLL_S
         elif self._waiting:
-            timeout_s = self._changed_s + interval_s - time.monotonic()  # until the next server is due
+            timeout_s = self._next_server_due_s - time.monotonic()
         else:
             timeout_s = None
 
         ended = attempts.wait(timeout_s)
         if ended is None:
-            self._keep_fastest()
+            self._end_trial_if_decided()
         elif not attempts.answers:
             self._handle_unanswered(ended)
+
+    @property
+    def _next_server_due_s(self) -> float:
+        """The monotonic time at which to ask one more server, unless an answer comes first."""
+        return self._changed_s + max(self._servers.timeouts.hedge_s, self._patience_s)
 
     def _add_server(self) -> None:
         address = self._waiting.popleft()
@@ -317,7 +321,7 @@ class _HedgedRequest(Generic[T]):
             if self._waiting and self._waiting[0] in self._not_failed:
                 self._add_server()
 
-    def _keep_fastest(self) -> None:
+    def _end_trial_if_decided(self) -> None:
         """End the trial once ``TRIAL_BYTES`` have arrived, and cancel the downloads of all servers but the fastest."""
         running = {address: calls for address, calls in self._attempts.running.items() if not calls.is_cancelled}
         trial_bytes = {address: self._count_bytes(address) - self._bytes_before[address] for address in running}

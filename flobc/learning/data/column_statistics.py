@@ -121,7 +121,8 @@ def _summarise_numbers(numbers: Numbers, persons: Persons) -> dict[str, Any]:
     is_known = ~np.isnan(numbers)
     known_numbers = numbers[is_known]
     winsorised = winsorise(numbers, persons.numbers, persons.min_patients)[is_known]
-    if np.isnan(winsorised).all():
+    has_too_few_persons = np.isnan(winsorised).all()
+    if has_too_few_persons:
         return {}
 
     # If a few outliers cause most of the variance, use the winsorised numbers, which do not reveal them.

@@ -162,6 +162,7 @@ def mixing_seeds(seed: int) -> Iterator[set[str]]:
     seeded_libraries: set[str] = set()
 
     def mix(library: str) -> None:
+        """Seed a library again. The caller has just seeded it, so its state stands for the caller's seed."""
         seeded_libraries.add(library)
         _seed_library(library, separate_seed(seed, f"mixed/{_hash_state(library)}"))
 

@@ -137,7 +137,8 @@ def _copy_first_vectors(genesis: Genesis, source: Path, target: Path) -> None:
             FileModels(target).put_pieces(digest, vector)
     except OSError as error:
         raise DataError(
-            f"Cannot write the first model to the first validator's volume ({error.strerror}); free space on it."
+            f"Cannot copy the first model to the first validator's volume ({error.strerror}); check its free space "
+            "and its owner."
         ) from error
 
 

@@ -87,7 +87,7 @@ def _ask_redis(settings: LedgerSettings, prefix: str) -> None:
 
 
 def verify_served_chain(arguments: Sequence[str]) -> None:
-    """Verify the chain that the ledgers at these addresses serve.
+    """Verify the chain that the ledgers serve. The only argument lists their addresses.
 
     Raises:
         VerificationError: If it is not the release's chain, or not valid.

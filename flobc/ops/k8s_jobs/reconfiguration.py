@@ -224,7 +224,9 @@ def _wait_for_approval(client: NamespaceClient, options: str) -> None:
 
     def is_approved() -> bool:
         annotations = client.get("configmaps", os.environ["CHAIN"]).annotations
-        return options in (annotations.get(OPTIONS, options), annotations.get(NEXT_OPTIONS))
+        # A chain that the genesis Job has not created records no options, so no approval will come.
+        is_in_force = OPTIONS not in annotations or annotations[OPTIONS] == options
+        return is_in_force or annotations.get(NEXT_OPTIONS) == options
 
     try:
         wait_until(is_approved, "the approval", APPROVAL_S)

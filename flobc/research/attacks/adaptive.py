@@ -35,11 +35,12 @@ def _draw_examples(context: AttackContext) -> Examples:
 
     chances = np.ones(len(examples))
     if _has_classes(examples):
-        _, classes, counts = np.unique(examples.labels, return_inverse=True, return_counts=True)
-        chances /= counts[classes]
+        _, class_of_example, class_sizes = np.unique(examples.labels, return_inverse=True, return_counts=True)
+        chances /= class_sizes[class_of_example]
 
     rng = np.random.default_rng(context.round)
-    return examples[rng.choice(len(examples), min(len(examples), _MAX_GRADIENT_SAMPLE), p=chances / chances.sum())]
+    sample_size = min(len(examples), _MAX_GRADIENT_SAMPLE)
+    return examples[rng.choice(len(examples), sample_size, replace=True, p=chances / chances.sum())]
 
 
 def _has_classes(examples: Examples) -> bool:
@@ -95,9 +96,11 @@ def _estimate_reference(context: AttackContext, expected_model: Vector, *, uses_
 
     # If the common examples are fewer than a validator's sample, they are repeated.
     rows = np.resize(np.arange(len(common)), max(len(common), REFERENCE_EXAMPLES))
+
+    # Like the reference, the estimate gives equal weight to the directions at both models.
     change_at_parent = context.train(context.model, common[rows]) - context.model
     change_at_expected = context.train(expected_model, common[rows]) - expected_model
-    return _resize(change_at_parent, 1.0) + _resize(change_at_expected, 1.0)
+    return _scale_to_length(change_at_parent, 1.0) + _scale_to_length(change_at_expected, 1.0)
 
 
 DIRECTIONS: Mapping[str, Callable[[AttackContext, Vector, int], Vector]] = {
@@ -249,11 +252,11 @@ class Adaptive(OmniscientAttack):
         median_length = float(np.median(np.linalg.norm(honest_updates, axis=1)))
 
         direction = DIRECTIONS[self.direction](context, whole_mean, self.target)
-        harm = _resize(direction[:num_trained], self.harm * median_length)
+        harm = _scale_to_length(direction[:num_trained], self.harm * median_length)
 
         # The loss is steep along the directions in which honest trainers disagree.
         outlier = honest_updates[np.linalg.norm(honest_updates - mean, axis=1).argmax()] - mean
-        cancelling = _resize(outlier, self.cancel * median_length)
+        cancelling = _scale_to_length(outlier, self.cancel * median_length)
 
         reference = np.zeros_like(mean)
         if self.hide:
@@ -261,12 +264,12 @@ class Adaptive(OmniscientAttack):
             expected_model = context.model + whole_mean
             expected_model[:num_trained] += self.weight * ((self.cover - 1) * mean + harm)
             estimate = _estimate_reference(context, expected_model, uses_common=self.common)
-            reference = _resize(estimate[:num_trained], 1.0)
+            reference = _scale_to_length(estimate[:num_trained], 1.0)
 
         return _Plan(mean, harm, cancelling, reference, usual_score=float(np.median(honest_updates @ reference)))
 
 
-def _resize(vector: Vector, length: float) -> Vector:
+def _scale_to_length(vector: Vector, length: float) -> Vector:
     """Return a vector of this length in the same direction, or zeros if ``vector`` has no direction."""
     norm = float(np.linalg.norm(vector))
     return vector * np.float32(length / norm) if 0 < norm < math.inf else np.zeros_like(vector)

@@ -185,6 +185,7 @@ def _until_target(read: Callable[[RoundTest], float], num_rounds: int = 1) -> Co
     """Return a function that applies ``read`` to the first test at the target, or returns ``MISSED`` if there is none.
 
     A test is at the target if the mean accuracy of the ``num_rounds`` tests that end with it is at least the target.
+    Without a target or without tests, the function returns None.
     """
 
     def compute(trial: TrialResult, target: float | None) -> float | None:

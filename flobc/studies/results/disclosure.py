@@ -92,9 +92,8 @@ def _release_description(figures: SiteFigures, min_patients: int, encoding: Tabl
 def suppress_cells(cells: Sequence[Cell], min_patients: int) -> tuple[Cell, ...]:
     """Hide the cells with few patients, and enough other cells that the public total reveals nothing (RESULTS-4).
 
-    The other cells are hidden in reverse order of their names, because choosing them by size would tell a reader bounds
-    on their counts. The hidden sum must be large enough that each small cell could have any count from 1 to
-    ``min_patients - 1``. If that is impossible, all cells are hidden.
+    The hidden sum must be large enough that each small cell could have any count from 1 to ``min_patients - 1``. If
+    that is impossible, all cells are hidden.
 
     >>> [cell.count for cell in suppress_cells([Cell(count=count) for count in (60, 2, 38, 0)], 5)]
     [60, None, None, 0]
@@ -104,17 +103,15 @@ def suppress_cells(cells: Sequence[Cell], min_patients: int) -> tuple[Cell, ...]
     if not small_indices:
         return tuple(cells)
 
-    # The slack is by how much the hidden sum exceeds the sum with each small cell at ``min_patients - 1`` and each
-    # other hidden cell at ``min_patients``. Cells are hidden until it is positive.
+    # A reader knows the hidden sum, and that each large hidden cell has at least ``min_patients``. The slack is what
+    # remains of the sum if these cells have their minimum, and the small cells their maximum. It must be positive.
+    # In the example, it is 2 - 4 at first, and hiding the 38 adds 38 - 5.
     hidden_indices = set(small_indices)
     slack = sum(counts[index] - (min_patients - 1) for index in small_indices)
-    # Choose the further cells by name and not by position. Otherwise two schemas that list the values in different
-    # orders would hide different cells, and the two reports together could reveal them.
-    indices_by_name = sorted(
-        range(len(cells)), key=lambda position: (cells[position].role != "value", cells[position].name, position)
-    )
-    for index in reversed(indices_by_name):
-        if slack <= 0 and counts[index] >= min_patients:
+    for index in _list_in_hiding_order(cells):
+        if slack > 0:
+            break
+        if counts[index] >= min_patients:
             hidden_indices.add(index)
             slack += counts[index] - min_patients
 
@@ -129,6 +126,19 @@ def suppress_cells(cells: Sequence[Cell], min_patients: int) -> tuple[Cell, ...]
         )
         for index, cell in enumerate(cells)
     )
+
+
+def _list_in_hiding_order(cells: Sequence[Cell]) -> list[int]:
+    """Return the indices of the cells: first those like "other" and "missing", then the values from the last name on.
+
+    An order by size would tell a reader bounds on the counts. With an order by position, two schemas that list the
+    values differently would hide different cells, and the two reports together could reveal them.
+    """
+
+    def get_rank(index: int) -> tuple[bool, str, int]:
+        return cells[index].role != "value", cells[index].name, index
+
+    return sorted(range(len(cells)), key=get_rank, reverse=True)
 
 
 def _hide_all(cells: Sequence[Cell]) -> tuple[Cell, ...]:

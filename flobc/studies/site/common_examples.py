@@ -60,7 +60,7 @@ def choose_common_examples(
         return None
 
     if source != FROM_DATA:
-        common = find_common_examples(settings, task, origin=source)
+        common = find_common_examples(settings, task, override=source)
     elif public_examples is not None:
         pool = _read_public_examples(settings, task, public_examples)
         common = build_common_examples(pool, derive_seed(settings.seed, "common examples"))

@@ -342,7 +342,9 @@ def _find_activation(objective: Objective, module: nn.Module, batch: Batch, scor
     The name is read from the autograd graph. The values cannot tell, because the logits of an untrained model may also
     lie between 0 and 1.
     """
-    if not torch.is_grad_enabled():  # some models add the activation only in evaluation mode
+    # Scores from an evaluation have no graph, so the model runs again with gradients. It stays in evaluation mode,
+    # because some models add the activation only there.
+    if not torch.is_grad_enabled():
         with torch.enable_grad():
             outputs = batch.feed(module, objective.feeds_labels)
             scores = find_scores(select_compared(objective, outputs, batch.labels)[0])

@@ -425,7 +425,11 @@ def choose_chain_metric(objective: Objective, metrics: Metrics) -> ChainMetric |
         return R2
     if is_overlap(objective):
         return ChainMetric("dice", higher_is_better=True)
-    return ACCURACY if objective.answers is not None or objective.feeds_labels else None
+    if objective.answers is not None:  # the other kinds of answers are right or wrong
+        return ACCURACY
+    if objective.feeds_labels:  # a model that computes its own loss usually predicts classes or tokens
+        return ACCURACY
+    return None
 
 
 def _list_defaults(batch: _Batch) -> list[str]:

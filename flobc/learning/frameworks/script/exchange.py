@@ -140,11 +140,11 @@ class Exchange:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._metric: ChainMetric | None = None
-        self._trainers: WeakSet[Any] = WeakSet()  # those that have the callback
+        self._library_trainers: WeakSet[Any] = WeakSet()  # a library's Trainers that FLoBC has hooked into
 
         self._is_in_loop = False
-        self._training = Request(action="train")
-        self._rates: list[float] = []  # one for each step of this training
+        self._request = Request(action="train")  # the one that the script now trains for
+        self._learning_rates: list[float] = []  # one for each step of this training
         self._weight_ids: set[int] = set()  # the ids of the model's parameters
 
         self._optimizers: WeakSet[Any] = WeakSet()  # all that train the model
@@ -157,8 +157,8 @@ class Exchange:
 
     def add_trainer(self, trainer: Any) -> bool:
         """Note that a library's ``Trainer`` gets the callback. Return False if it already has it."""
-        is_new = trainer not in self._trainers
-        self._trainers.add(trainer)
+        is_new = trainer not in self._library_trainers
+        self._library_trainers.add(trainer)
         return is_new
 
     @ending_on_error()
@@ -185,7 +185,7 @@ class Exchange:
     def end_loop(self) -> None:
         """Note that a library's loop has ended. The code after it is for the trainer, so a validator's copy ends."""
         self._is_in_loop = False
-        if self._training.action == "reference":
+        if self._request.action == "reference":
             end_rank(0)
 
     @ending_on_error()
@@ -280,21 +280,21 @@ class Exchange:
         In that case the call serves the node's requests, and returns only when the module holds the next round's
         weights.
         """
-        if self._training.action == "finish":
+        if self._request.action == "finish":
             self._serve(Reply())
         validate_no_load(unwrap(self._loop.module))
 
         rates = (
             float(group.get("lr") or 0) for optimizer in self._counted_optimizers for group in optimizer.param_groups
         )
-        self._rates.append(max(rates, default=self._loop.get_learning_rate()))
-        if len(self._rates) < self._training.steps and not self._is_stopped():
+        self._learning_rates.append(max(rates, default=self._loop.get_learning_rate()))
+        if len(self._learning_rates) < self._request.steps and not self._is_stopped():
             return
 
         while self._unchecked_optimizers:
             validate_no_copy(self._unchecked_optimizers.pop())
         self._weights.store(self._folder / VECTOR, is_trained=True)
-        self._serve(Reply(steps=len(self._rates), learning_rate=float(np.mean(self._rates))))
+        self._serve(Reply(steps=len(self._learning_rates), learning_rate=float(np.mean(self._learning_rates))))
 
     def _is_stopped(self) -> bool:
         """Return whether the node has stopped this training. All ranks get the same answer in the same step."""
@@ -365,8 +365,8 @@ class Exchange:
                 self._reset_optimizers()
 
             if request.steps or request.action == "finish":
-                self._training = request
-                self._rates = []
+                self._request = request
+                self._learning_rates = []
                 return
             with self._evaluating():
                 answer = self._evaluate() if request.action == "evaluate" else self._save(request)

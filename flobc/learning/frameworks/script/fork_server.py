@@ -74,10 +74,13 @@ class ForkServer:
         self.close = weakref.finalize(self, _stop, os.getpid(), process, self._connection)
 
     def start(self, arguments: Sequence[str], directory: Path, environment: Mapping[str, str]) -> Fork | None:
-        """Let the server fork a process that runs ``entry`` with this command line. Return None if it has ended."""
+        """Let the server fork a process that runs ``entry`` with this command line.
+
+        Return None if the server has ended.
+        """
         output, script_output = os.pipe()
         our_end, watcher_end = socket.socketpair()
-        with our_end, suppress(OSError, ValueError):
+        try:
             # Our copies are closed at once, so that reading ends when the other side has ended.
             with watcher_end, os.fdopen(script_output, "wb"):
                 socket.send_fds(self._connection, [b"."], [script_output, watcher_end.fileno()])
@@ -85,9 +88,11 @@ class ForkServer:
             our_end.sendall(json.dumps([arguments, str(directory), environment]).encode() + b"\n")
             watcher_replies = our_end.makefile()
             return Fork(int(watcher_replies.readline()), watcher_replies, output)
-
-        os.close(output)
-        return None
+        except (OSError, ValueError):  # without a server, sending fails, or the reply is empty and so no number
+            os.close(output)
+            return None
+        finally:
+            our_end.close()
 
 
 def _stop(owner: int, process: subprocess.Popen[bytes], connection: socket.socket) -> None:
