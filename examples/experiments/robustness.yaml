@@ -68,11 +68,11 @@ answer:
     of: {data: own mix, validators: honest}
     over: attack
     at_least: -3
-  - claim: If all parties have few classes and one validator lies, attackers cost more than 30 points.
+  - claim: If all parties have few classes and one validator lies, attackers who stay close to the honest updates (alie) cost more than 3 points.
     part: attacks
     measure: accuracy_gain
-    of: {data: two classes, validators: skewed and one lies, attack: sign_flip}
-    at_most: -30
+    of: {data: two classes, validators: skewed and one lies, attack: alie}
+    at_most: -3
   - claim: Against ipm, the default rules are more than 3 points better than the median.
     part: rules
     measure: accuracy_gain
