@@ -115,7 +115,7 @@ def kill_a_trainer_again_and_again(stage: Stage) -> Iterator[None]:
         stage.system.start("trainer-0")
         stage.system.wait_until("metrics", lambda: len(SERVED.findall(trainer.log.read_text())) > starts)
         stage.announce()
-        stage.prometheus.wait_until_read("trainer-0")
+        stage.prometheus.wait_until_read(SERVED.findall(trainer.log.read_text())[-1])
 
     with stage.system.stepping():
         for _ in range(6):

@@ -103,15 +103,19 @@ class Prometheus:
         return [rule["query"] for group in self._ask("rules")["groups"] for rule in group["rules"]]
 
     def read_targets(self) -> dict[str, str]:
-        """The health of every target by its address."""
+        """The health of every target by the name of its instance."""
         active = self._ask("targets")["activeTargets"]
         return {target["labels"]["instance"]: target["health"] for target in active}
 
-    def wait_until_read(self, instance: str) -> None:
-        """Wait until an instance's metrics were read at its newest address."""
+    def wait_until_read(self, address: str) -> None:
+        """Wait until metrics were read at this address. A restarted instance can still be "up" at its old one."""
+
+        def is_read(target: dict[str, Any]) -> bool:
+            return target["discoveredLabels"]["__address__"] == address and target["health"] == "up"
+
         until_s = time.monotonic() + START_S
-        while self.read_targets().get(instance) != "up":
-            assert time.monotonic() < until_s, f"{instance} is not read"
+        while not any(map(is_read, self._ask("targets")["activeTargets"])):
+            assert time.monotonic() < until_s, f"{address} is not read"
             time.sleep(0.2)
 
     def _ask(self, what: str, **parameters: str) -> dict[str, Any]:
