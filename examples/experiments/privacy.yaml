@@ -7,7 +7,7 @@ question: >
 seeds: 3
 notes:
   - >
-    The trainers share the data set, so with 100 trainers each has only 12 digits, or about 500 of MNIST. The noise hides each
+    The trainers share the data set, so with 100 trainers each has only 12 digits, but hundreds of MNIST. The noise hides each
     example from every reader of an update, so it does not shrink if there are more trainers.
   - Without a budget, trainers use the task's own settings. All runs have 30 rounds and delta 0.00001.
 simulation:
@@ -47,9 +47,9 @@ answer:
     of: {trainers: "10", epsilon: none}
     less: {trainers: "10", epsilon: "1"}
     at_most: 10
-  - claim: It costs more than 10 points if a hundred trainers share the same examples.
-    part: mnist
+  - claim: It costs more than 10 points if thirty trainers share only 1,257 examples.
+    part: digits
     measure: final_accuracy
-    of: {trainers: "100", epsilon: none}
-    less: {trainers: "100", epsilon: "1"}
+    of: {trainers: "30", epsilon: none}
+    less: {trainers: "30", epsilon: "1"}
     at_least: 10
