@@ -18,7 +18,7 @@ import psutil
 from bench.pause.system import Services, read_whole_lines
 from bench.prediction.padded_task import measure, varying
 from bench.prediction.rows import DURATION_S, GROUP, SLOWDOWN, STOP_AT_S, Round, Row, describe_round
-from bench.support.processes import iterate_all, kill_all, select_family
+from bench.support.processes import add_up, iterate_all, kill_all, select_family
 from flobc import DataSource
 from flobc.adapters.detached_processes import DetachedProcess, LocalServer
 from flobc.adapters.grpc.ledger_client import LedgerClient
@@ -151,20 +151,16 @@ def let_train(services: Services, row: Row, began_s: float) -> tuple[float, floa
 
     if row.condition == "stopped":
         time.sleep(max(0, began_s + STOP_AT_S - time.time()))
+        validator = services.processes["validator-0"]
         # The measurement at the end will lack the CPU time of the killed validator.
-        cpu_before_s -= services.add_up("validator-0", read_cpu_s)
-        kill_with_workers(services.processes["validator-0"])
+        cpu_before_s -= add_up(select_family(list(iterate_all()), validator.pid or 0)).cpu_s
+        kill_with_workers(validator)
     time.sleep(max(0, began_s + DURATION_S - time.time()))
 
     machine_share = psutil.cpu_percent() / 100
     own_cpu_s = measure_own_cpu_s(services) - cpu_before_s
     own_share = own_cpu_s / (time.time() - started_s) / os.cpu_count()
     return machine_share, max(0, machine_share - own_share)
-
-
-def read_cpu_s(pid: int) -> float:
-    times = psutil.Process(pid).cpu_times()
-    return times.user + times.system
 
 
 def measure_own_cpu_s(services: Services) -> float:
