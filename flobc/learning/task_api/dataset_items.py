@@ -154,7 +154,7 @@ def split_item(item: Any, label: str | int | None = None, inputs: Sequence[str |
     Args:
         item: An item of a dataset, or a collated batch: a tuple, a dictionary, or an object such as a graph.
         label: The label's name or place. The default is the second of a pair, ``labels`` or ``label`` of a dictionary,
-            and ``y`` of an object.
+            and ``y`` of a named tuple or another object.
         inputs: The names or places of the inputs. The default is all others, except texts and metadata.
 
     Returns:
@@ -167,16 +167,19 @@ def split_item(item: Any, label: str | int | None = None, inputs: Sequence[str |
         default_label = "labels" if "labels" in item else "label"
         return _split_entries(item, default_label if label is None else label, inputs)
 
+    label_name = str(label or "y")
+    if label_name in getattr(item, "_fields", ()):  # a named tuple
+        return _split_entries(item._asdict(), label_name, inputs)
+
     is_tuple = isinstance(item, tuple | list)
     if is_tuple and isinstance(label, int):
         label_position = label + len(item) if label < 0 else label
         return _split_entries(dict(enumerate(item)), label_position, inputs)
     if is_tuple and len(item) == 2:
-        is_label_first = label in getattr(item, "_fields", ())[:1]  # a named tuple may have any order
-        return (item[1], item[0]) if is_label_first else (item[0], item[1])
+        return item[0], item[1]
 
     # An object such as a graph is itself the input, and has its label in an attribute.
-    target = getattr(item, str(label or "y"), None)
+    target = getattr(item, label_name, None)
     if target is not None:
         return item, target
 

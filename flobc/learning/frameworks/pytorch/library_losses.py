@@ -121,9 +121,7 @@ class GivenLoss:
             UsageError: The loss returns no tensor.
         """
         if isinstance(self.given, nn.Module):  # class weights are buffers
-            tensors = list_tensors(unwrap_labels(labels))
-            if not tensors[0].is_cpu:
-                self.given.to(tensors[0].device)
+            self.given.to(list_tensors(unwrap_labels(labels))[0].device)
 
         loss: object = self.given(*self._list_arguments(outputs, labels))
         if not isinstance(loss, Tensor):

@@ -59,6 +59,17 @@ def test_a_named_pair_may_begin_with_its_label():
     assert actual.features.tolist() == [[0.5, 1.5]] * 3
 
 
+def test_the_label_of_a_named_tuple_is_not_among_its_inputs():
+    class Review(NamedTuple):
+        tokens: list[int]
+        stars: int
+        mask: list[int]
+
+    actual = collect_examples([Review([1, 2], 4, [1, 0])] * 3, label="stars")
+    assert actual.features.keys() == {"tokens", "mask"}
+    assert actual.labels.tolist() == [4, 4, 4]
+
+
 def test_several_inputs_keep_their_names():
     actual = collect_examples([{"tokens": [1, 2], "mask": [1, 0], "stars": 4}] * 3, label="stars")
     assert {name: array.shape for name, array in actual.features.items()} == {"tokens": (3, 2), "mask": (3, 2)}
