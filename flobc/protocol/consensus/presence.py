@@ -76,9 +76,12 @@ def is_applicable(state: ChainState, record: Presence) -> bool:
         return False
 
     entry = state.core.trainers[record.trainer]
-    if record.status is Status.PRESENT:
-        return entry.status is not Status.PRESENT and may_return(state.params.sync, entry, state.core.height)
-    return record.status.has_left and not entry.status.has_left
+    if record.status is not Status.PRESENT:
+        return record.status.has_left and not entry.status.has_left
+
+    # What a trainer sent before it missed a deadline does not show that it still runs.
+    is_current = entry.status.has_left or record.height > entry.absent_height
+    return entry.status is not Status.PRESENT and is_current and may_return(state.params.sync, entry, state.core.height)
 
 
 def apply_presence(state: ChainState, record: Presence) -> ChainState:
@@ -140,7 +143,7 @@ def update_statuses(state: ChainState, closing: Closing, decisions: Sequence[Dec
     trainers = dict(core.trainers)
 
     for key in _list_late_trainers(state, closing):
-        entry = replace_fields(trainers[key], absent_height=core.height, presence_height=core.height + 1)
+        entry = replace_fields(trainers[key], absent_height=core.height)
         status = Status.OVERDUE if may_return(state.params.sync, entry, core.height + 1) else Status.MISSING
         trainers[key] = replace_fields(entry, status=status)
 

@@ -53,11 +53,11 @@ def test_the_delay_of_a_return_doubles_six_times(returns, delay):
 def test_a_trainer_that_misses_a_deadline_is_overdue_if_it_may_return_in_the_next_round(
     liveness_rounds, returns, status
 ):
-    """SYNC-22, SYNC-25."""
+    """SYNC-24, SYNC-25."""
     chain = start("bsp", liveness_rounds=liveness_rounds).change_trainer(2, returns=returns)
     chain.close_round(0, 1)
     entry = chain.entry(2)
-    assert (entry.status, entry.absent_height, entry.presence_height) == (status, HEIGHT, HEIGHT + 1)
+    assert (entry.status, entry.absent_height) == (status, HEIGHT)
 
 
 def test_a_leave_and_a_return_change_only_the_status_and_its_counts():

@@ -207,6 +207,17 @@ def test_invalid_answer_from_before_the_missed_deadline():
         chain.send(early)
 
 
+def test_a_trainer_that_stops_just_as_it_misses_a_deadline_has_left():
+    """SYNC-22, SYNC-29: it cannot sign again, and as a missing trainer it would stay due."""
+    chain = start()
+    leave = chain.build_presence(2, Status.STOPPED)
+    chain.play_round(0, 1)
+    assert chain.entry(2).status is Status.OVERDUE
+
+    chain.send(leave)
+    assert chain.entry(2).status is Status.STOPPED
+
+
 def test_a_trainer_that_flaps_returns_ever_more_rarely_until_it_delivers():
     """SYNC-24."""
     chain = start(trainers=2, liveness_rounds=2)
