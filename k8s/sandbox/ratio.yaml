@@ -8,7 +8,6 @@ data:
   partition: "label:3"
 chain:
   task: digits:mlp
-  trust: none  # so that only the ratio acts: a policy can take the weight of honest trainers whose digits are known
   options:
     - --optimizer=sgd  # Adam's updates do not add up if each trainer has other digits
     - --steps=2  # little work in each round, so that learning takes minutes

@@ -1,7 +1,7 @@
 # Should a round wait for slow trainers?
 #   make up ARGS="-f k8s/sandbox/sync.yaml"
-#   helm upgrade flobc charts/flobc -n flobc --reuse-values --set chain.sync=bap
-# Look at who waits: five trainers idle until the slow one delivers. Under bap, rounds are shorter, and its updates late.
+#   helm upgrade flobc charts/flobc -n flobc --reuse-values --set chain.sync=ssp
+# Look at the updates decided: five trainers wait for the slow one. Under ssp, each of them trains three times meanwhile.
 ratio: "6:2"
 chain:
   task: digits:mlp

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import statistics
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -19,6 +20,7 @@ from tests.support.cluster.release import PATIENCE_S, Release
 
 COMMON = ("--values", str(ROOT / "k8s" / "values-kind.yaml"))
 MONITORED = {"monitoring": {"bundled": {"enabled": True}}}
+WEIGHTS = "max by (trainer) (flobc_trainer_weight_ratio)"
 
 
 @pytest.fixture
@@ -96,32 +98,40 @@ def test_new_trainers_bring_the_data_that_had_none(release: Release, tmp_path: P
     assert ask(release, "status")["training_data"]["unused"] == 0
 
 
-def test_a_trust_policy_takes_the_weight_of_a_noisy_group(release: Release, tmp_path: Path) -> None:
-    noisy = ("flobc-trainer-noisy-0", "flobc-trainer-noisy-1")
+def test_the_model_learns_once_the_policy_takes_the_weight_of_a_hostile_group(release: Release, tmp_path: Path) -> None:
+    hostile = ("flobc-trainer-hostile-0", "flobc-trainer-hostile-1")
 
     def read_weight() -> float:
-        weights = query(release, "max by (trainer) (flobc_trainer_weight_ratio)")
-        return sum(weights[name] for name in noisy)
+        weights = query(release, WEIGHTS)
+        return sum(weights[name] for name in hostile)
 
     install(release, tmp_path, "trust")
     assert read_weight() > 0.25
+    assert ask(release, "status")["validation_accuracy"] < 0.25
     with release.forward("service/flobc-explorer", 80) as address:
         page = httpx.get(f"http://{address}/trainers", timeout=PATIENCE_S).text
-    assert all(words in page for words in (*noisy, "experiment", "gaussian"))
+    assert all(words in page for words in (*hostile, "experiment", "sign_flip"))
 
     pods = release.list_ready("trainer")
-    release.set_values("chain.trust=flobc")
-    release.wait_until("a low weight", lambda: read_weight() < 0.1)
+    release.set_values("chain.trust=penalty")
+    release.wait_until("no weight", lambda: read_weight() < 0.01)
+    release.wait_until("a model that learns", lambda: ask(release, "status")["validation_accuracy"] > 0.5)
     assert release.list_ready("trainer") == pods
 
 
-def test_rounds_wait_for_a_slow_group_until_the_scheme_changes(release: Release, tmp_path: Path) -> None:
+def test_fast_trainers_use_the_wait_for_a_slow_group_under_ssp(release: Release, tmp_path: Path) -> None:
     slow = "flobc-trainer-slow-0"
+
+    def count_fast_updates_per_slow_one() -> float:
+        updates = query(release, "max by (trainer) (sum without (outcome) (rate(flobc_trainer_updates_total[1m])))")
+        slow_updates = updates.pop(slow)
+        return statistics.mean(updates.values()) / slow_updates
+
     install(release, tmp_path, "sync")
     arrivals_s = query(release, "max by (trainer) (flobc_trainer_arrival_seconds)")
     assert max(arrivals_s, key=arrivals_s.get) == slow
+    assert count_fast_updates_per_slow_one() == pytest.approx(1, abs=0.2)
 
-    release.set_values("chain.sync=bap")
-    release.wait_until(
-        "late updates", lambda: query(release, "max by (trainer) (flobc_trainer_lag_rounds)")[slow] > 0.5
-    )
+    release.set_values("chain.sync=ssp")
+    release.wait_until("three updates in a round", lambda: count_fast_updates_per_slow_one() > 2.7)
+    assert query(release, WEIGHTS)[slow] > 0.1
