@@ -62,7 +62,7 @@ answer:
     less: {codec: fedavg}
     over: data
     at_least: -1
-  - claim: They need about 1 bit for each parameter, instead of 64.
+  - claim: They need less than 1.5 bits for each parameter, instead of 64.
     part: codecs
     measure: bits_per_parameter
     of: {codec: sparse}
