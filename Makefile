@@ -80,6 +80,8 @@ test-base: $(READY) ## build the wheel and use it in an empty folder; ARGS="--ou
 .venv-lowest/.ready: $(READY) pyproject.toml
 	@$(BIN)/python -m tools.setup_lowest
 
+# pytest also finds the plug-ins of .venv, but the lowest huggingface_hub lacks the module of its plug-in.
+test-lowest: export PYTEST_ADDOPTS += -p no:huggingface_hub
 test-lowest: .venv-lowest/.ready ## the quick tests, with the lowest versions that pyproject.toml allows
 	@$(MAKE) --no-print-directory test VENV=.venv-lowest
 
