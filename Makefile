@@ -82,6 +82,8 @@ test-base: $(READY) ## build the wheel and use it in an empty folder; ARGS="--ou
 
 # pytest also finds the plug-ins of .venv, but the lowest huggingface_hub lacks the module of its plug-in.
 test-lowest: export PYTEST_ADDOPTS += -p no:huggingface_hub
+# Older versions depend on other packages than the locked ones, so they say nothing about the lock file.
+test-lowest: export PYTEST_ADDOPTS += --deselect tests/unit/test_images.py::test_every_package_of_an_image_is_locked
 test-lowest: .venv-lowest/.ready ## the quick tests, with the lowest versions that pyproject.toml allows
 	@$(MAKE) --no-print-directory test VENV=.venv-lowest
 
