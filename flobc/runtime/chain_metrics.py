@@ -237,9 +237,13 @@ def compute_gini(ordered: Sequence[float]) -> float:
 
     For the shares x_1 <= ... <= x_n with the sum S, it is (2 * sum(i * x_i) - (n + 1) * S) / (n * S).
     """
+    total = sum(ordered)
+    if not total:
+        return 0.0  # no trainer has trust, so all are equal
+
     count = len(ordered)
     weighted = sum(index * share for index, share in enumerate(ordered, 1))
-    return max(0.0, (2 * weighted - (count + 1) * sum(ordered)) / (count * sum(ordered)))
+    return max(0.0, (2 * weighted - (count + 1) * total) / (count * total))
 
 
 SHOWN_DIGITS = 16

@@ -6,8 +6,13 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from flobc.adapters.prometheus import Metrics
 from flobc.chain.seeded_keys import derive_identity
 from flobc.errors import FlobcError
+from flobc.protocol.consensus.state_machine import fold_log
+from flobc.research.simulation.run_result import RunResult
+from flobc.runtime.chain_metrics import ChainMetrics
+from tests.support.scraping import scrape
 from tests.support.simulations import simulate_text
 
 LATENCIES = (
@@ -46,6 +51,7 @@ def scenarios(draw: st.DrawFn) -> str:
                 "churn: {rates: [{trainers: 60%, crash_every: 2s, back_after: 1s}]}",
                 "attacks: {trainers: [sign_flip@0.2], validators: [random@0.25]}",
                 "attacks: {validators: [silent@0.25]}",
+                "attacks: {trainers: [nan@1]}",
             )
         )
     )
@@ -64,6 +70,18 @@ def scenarios(draw: st.DrawFn) -> str:
     )
 
 
+def require_metrics(result: RunResult) -> None:
+    """Check that the metrics follow the whole log. Every validator computes them, so an error would stop the chain."""
+    reader = result.open_chain()
+    meter = Metrics()
+    metrics = ChainMetrics(meter, reader.begin())
+    metrics.start_counting()
+
+    for step in fold_log(reader.begin(), reader.records()):
+        (metrics.on_record if step.broken is None else metrics.on_refused)(step)
+    assert scrape(meter)["flobc_height", ()] == result.state.height
+
+
 def play(text: str, workers: int) -> tuple[str, int]:
     """Return where the simulation ended; a chain that stopped would be an error here."""
     try:
@@ -74,6 +92,7 @@ def play(text: str, workers: int) -> tuple[str, int]:
     assert actual.verify(full=False).complete
     assert not actual.state.core.evidence
     assert not any(block.body.evidence for block in [actual.state.head])
+    require_metrics(actual)
     return actual.state.head_digest.hex(), actual.virtual_ms
 
 
@@ -138,6 +157,7 @@ def test_chains_continue_and_verify_while_validators_change(seeds: range) -> Non
         assert actual.verify(full=False).height >= 14, text
         liars = {derive_identity(seed, "validator", 6).public_key} if "equivocating" in text else set()
         assert set(actual.state.core.muted) <= liars, text
+        require_metrics(actual)
         changes += len(actual.verify(full=False).reconfigurations)
     print(f"{len(seeds)} simulations, {changes} reconfigurations")
     assert changes >= len(seeds)

@@ -10,7 +10,7 @@ import pytest
 from flobc.adapters.prometheus import Metrics
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import take_record
-from flobc.protocol.messages import Ready, encode_record, sign
+from flobc.protocol.messages import Fault, Ready, encode_record, sign
 from flobc.runtime.chain_metrics import (
     MAX_TRAINERS,
     MAX_VALIDATORS,
@@ -218,6 +218,20 @@ def test_scores_weights_and_trust_are_exported_as_shares() -> None:
     assert actual["flobc_weight_top_share_ratio", (("top", "10"),)] == pytest.approx(1)
     assert add_up(actual, "flobc_trainer_trust_share_ratio") == pytest.approx(1)
     assert actual["flobc_trust_gini_ratio", ()] == pytest.approx(0, abs=0.05)
+
+
+def test_a_chain_in_which_no_trainer_has_trust_has_metrics() -> None:
+    """TRUST-21: a fault takes all trust, and every trainer can have one."""
+    chain = Chain(trainers=2)
+    follower = Follower(chain)
+    for trainer in range(2):
+        chain.faults(chain.update(trainer), *[Fault.NON_FINITE] * chain.state.quorum)
+    chain.commit()
+
+    actual = follower.catch_up()
+    assert (chain.trust(0), chain.trust(1)) == (0, 0)
+    assert add_up(actual, "flobc_trainer_trust_share_ratio") == 0
+    assert actual["flobc_trust_gini_ratio", ()] == 0
 
 
 @pytest.mark.parametrize(("amounts", "gini"), [((5, 5, 5, 5), 0.0), ((0, 0, 0, 9), 0.75), ((1, 3), 0.25), ((7,), 0.0)])
