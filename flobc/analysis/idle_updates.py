@@ -35,4 +35,5 @@ def describe_idle_updates(params: ChainParams, blocks: Sequence[Block]) -> str |
 
 
 def _is_idle(block: Block) -> bool:
-    return not any(header.norm for header in block.body.headers)
+    has_fault = any(decision.fault for decision in block.body.decisions)  # then the stated norm may be false
+    return not has_fault and not any(header.norm for header in block.body.headers)

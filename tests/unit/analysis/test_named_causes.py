@@ -26,6 +26,12 @@ def test_a_run_whose_updates_change_nothing_says_only_that():
     assert "change nothing" not in " ".join(list_warnings(flobc.run(**RUN, rounds=2)))
 
 
+def test_updates_that_cannot_be_decoded_are_not_said_to_change_nothing():
+    warnings = " ".join(list_warnings(flobc.run(**RUN, rounds=12, attack="nan@1")))
+    assert "change nothing" not in warnings
+    assert "could not decode" in warnings
+
+
 def test_a_last_model_that_tests_better_than_the_validators_choice_is_known():
     result = flobc.run(**RUN, rounds=3)
     assert (result.best_height, result.better_tested) == (2, [3])
