@@ -110,7 +110,7 @@ def test_the_model_learns_once_the_policy_takes_the_weight_of_a_hostile_group(re
     assert ask(release, "status")["validation_accuracy"] < 0.25
     with release.forward("service/flobc-explorer", 80) as address:
         page = httpx.get(f"http://{address}/trainers", timeout=PATIENCE_S).text
-    assert all(words in page for words in (*hostile, "experiment", "sign_flip"))
+    assert all(words in page for words in (*hostile, "experiment", "sign flip:factor=3"))
 
     pods = release.list_ready("trainer")
     release.set_values("chain.trust=penalty")
