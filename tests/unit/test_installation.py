@@ -42,3 +42,9 @@ def test_the_lowest_versions_fit_together() -> None:
     actual = resolve("\n".join(direct), "--resolution", "lowest-direct", "--python-version", "3.11")
     assert actual.returncode == 0, actual.stderr
     assert "protobuf==5." in actual.stdout
+
+
+def test_the_zoo_installs_beside_the_locked_versions() -> None:
+    locks = [f"--constraint={ROOT / 'requirements' / name}" for name in ("lock.txt", "torch.txt")]
+    actual = resolve((ROOT / "tests/zoo/requirements.txt").read_text(encoding="utf-8"), *locks)
+    assert actual.returncode == 0, actual.stderr
