@@ -50,8 +50,13 @@ _STATED_OPTIONS = (
     "modules_to_save",
     "base_model_name_or_path",
     "revision",
+    "oft_block_size",
 )
-"""Servers such as vLLM read an adapter's file without peft, and so do not know the defaults of these options."""
+"""Options that an adapter's file has even with their default values.
+
+Servers such as vLLM read the file without peft, and so do not know the defaults. peft takes an OFT adapter without the
+last one for an outdated format.
+"""
 
 
 @dataclass(frozen=True)
