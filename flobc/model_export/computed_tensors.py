@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, UsageError
 from flobc.learning.frameworks.tensor_files import Replacement
+from flobc.learning.task_api.capabilities import ComputedTensorTask, has_capability
 from flobc.learning.task_api.computed_tensors import are_values_close, unpack_computed
 from flobc.learning.task_api.task import Task, compute_tensor_digest
+from flobc.protocol.genesis import ModelSpec
 
 
 def list_replacements(reader: ChainReader, task: Task) -> list[Replacement]:
@@ -22,11 +26,14 @@ def list_replacements(reader: ChainReader, task: Task) -> list[Replacement]:
     if not model.stored_tensors:
         return []
 
-    own_tensors = {tensor.name: tensor for tensor in task.model_info().tensors if tensor.values}
-    differing_names = {
-        tensor.name
+    own_values = _build_own_values(task, model)
+    own_digests = {
+        tensor.name: compute_tensor_digest(tensor.dtype, tensor.shape, own_values[tensor.name])
         for tensor in model.stored_tensors
-        if tensor.name in own_tensors and own_tensors[tensor.name].digest != tensor.digest
+        if tensor.name in own_values
+    }
+    differing_names = {
+        tensor.name for tensor in model.stored_tensors if own_digests.get(tensor.name, tensor.digest) != tensor.digest
     }
     if not differing_names:
         return []
@@ -45,11 +52,17 @@ def list_replacements(reader: ChainReader, task: Task) -> list[Replacement]:
         if compute_tensor_digest(tensor.dtype, tensor.shape, values) != tensor.digest:
             raise DataError(f"The frozen tensor {tensor.name} in {reader.name} is damaged; choose another copy.")
 
-        own_tensor = own_tensors[tensor.name]
-        if not are_values_close(tensor, values, own_tensor.values):
+        if not are_values_close(tensor, values, own_values[tensor.name]):
             raise UsageError(
                 f"The frozen tensor {tensor.name} of {task.name} has other values here than on the chain; use the "
                 "weights with which the chain was created."
             )
-        replacements.append(Replacement(own_tensor.digest, values))
+        replacements.append(Replacement(own_digests[tensor.name], values))
     return replacements
+
+
+def _build_own_values(task: Task, model: ModelSpec) -> Mapping[str, bytes]:
+    """Return the bytes of the task's computed tensors by name. Whoever exports often has no party's data."""
+    if has_capability(task, ComputedTensorTask):
+        return task.build_computed_tensors(model)
+    return {tensor.name: tensor.values for tensor in task.model_info().tensors if tensor.values}

@@ -548,6 +548,17 @@ class ExportableTask(Protocol):
         """
 
 
+class ComputedTensorTask(Protocol):
+    """A task that can build its computed tensors without the examples that ``model_info`` may need."""
+
+    def build_computed_tensors(self, model: ModelSpec) -> Mapping[str, bytes]:
+        """Return the ``values`` of each ``TensorInfo`` that has some, by name, as this machine rounds them (CHAIN-19).
+
+        Args:
+            model: The model's tensors, as the genesis lists them. It says which of them are frozen.
+        """
+
+
 REHEARSAL_MOVE = 0.05
 """A new adapter has no effect, so a rehearsal moves the weights about as far as a fine-tuning does."""
 

@@ -25,7 +25,7 @@ from torch import Tensor, nn
 from flobc.errors import DataError, FlobcError, UsageError, describe_origin
 from flobc.host.process_pool import ProcessPool
 from flobc.learning.frameworks.pytorch.batches import Batch
-from flobc.learning.frameworks.pytorch.computed_tensors import find_differing_tensor
+from flobc.learning.frameworks.pytorch.computed_tensors import find_computed, find_differing_tensor
 from flobc.learning.frameworks.pytorch.device import get_device, set_device
 from flobc.learning.frameworks.pytorch.huggingface_export import SavedModel, check_folder, digest_files, save_model
 from flobc.learning.frameworks.pytorch.huggingface_files import (
@@ -144,6 +144,12 @@ class ModelExporter:
     def encode_model(self, vector: Vector, model: ModelSpec) -> bytes:
         """Return a certified model as a safetensors file, which a module of ``build_model`` can load."""
         return encode_state(self._restore_shared(vector, model).state_dict())
+
+    def build_computed_tensors(self, model: ModelSpec) -> dict[str, bytes]:
+        """Return the bytes of those frozen tensors of ``model`` that a new module computes, by name."""
+        module = self.factory.build(0, partial(_size_layers, spec=model))
+        computed = find_computed(module, [tensor.name for tensor in model.tensors if tensor.kind == "frozen"])
+        return {name: tensor.values for name, tensor in computed.items() if tensor.values}
 
     def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
         """Write a certified model into a folder, and check a transformers model there.

@@ -855,6 +855,14 @@ class TorchTask:
         """
         return self._build_exporter().encode_model(vector, model)
 
+    def build_computed_tensors(self, model: ModelSpec) -> dict[str, bytes]:
+        """Return the bytes of the frozen tensors that the module computes, by name. This needs no data.
+
+        Args:
+            model: The model's tensors, as the genesis lists them.
+        """
+        return self._build_exporter().build_computed_tensors(model)
+
     def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
         """Write a certified model as a folder that its library loads, or else as the file ``model.safetensors``.
 

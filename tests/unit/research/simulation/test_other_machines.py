@@ -12,7 +12,7 @@ import torch
 from safetensors.torch import load_file
 from torch import nn
 
-from flobc import Examples, Splits, TorchTask, run
+from flobc import DataSource, Examples, Splits, TorchTask, run
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.chain.export import export_chain
 from flobc.chain.readers import open_chain
@@ -77,6 +77,17 @@ def test_an_export_has_the_chains_bytes(root, tmp_path):
         assert build_continuation(reader).computed_tensors is not None
 
     assert verify_model(tmp_path / "model").tensors.absent == ()
+    for file in ("model/model.safetensors", "one.safetensors"):
+        assert torch.equal(load_file(tmp_path / file)["table"], Model().table)
+
+
+def test_an_export_needs_no_data_to_find_the_computed_tensors(root, tmp_path):
+    task = replace(build_task(error=1e-6), load_splits=lambda source: (source.directory / "absent.csv").read_text())
+    task.describe_with(DataSource(tmp_path))
+    with closing(open_chain(root)) as reader:
+        export_folder(reader, tmp_path / "model", task=task)
+        export_model(reader, tmp_path / "one.safetensors", task=task)
+
     for file in ("model/model.safetensors", "one.safetensors"):
         assert torch.equal(load_file(tmp_path / file)["table"], Model().table)
 
