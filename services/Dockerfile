@@ -102,6 +102,8 @@ ARG PIP_INDEX_URL
 ARG TORCH=cpu
 ARG TORCH_INDEX=https://download.pytorch.org/whl/cpu
 COPY requirements/torch.txt /build/
+# pip writes the path of its Python into programs such as torchrun, and these need the packages of /opt/venv.
+RUN python -m venv /opt/venv
 # Both branches pin the version.
 # hadolint ignore=DL3013
 RUN if [ "$TORCH" = locked ]; then \
@@ -110,7 +112,7 @@ RUN if [ "$TORCH" = locked ]; then \
       set -- --index-url "$TORCH_INDEX" \
         "torch==$(sed -n 's/^torch==\([0-9.]*\).*/\1/p' /build/torch.txt)+cpu"; \
     fi && \
-    pip install --disable-pip-version-check --no-cache-dir --no-deps --target /opt/torch "$@"
+    /opt/venv/bin/pip install --disable-pip-version-check --no-cache-dir --no-deps --target /opt/torch "$@"
 
 # Excluding torch also excludes what only torch needs, such as sympy. Its wheel lists these packages.
 FROM installer AS torch-installer
