@@ -61,7 +61,8 @@ def install(cluster: Cluster, folder: Path, name: str, values: dict[str, Any]) -
 
 @pytest.fixture(params=["bsp", "ssp"])
 def large(cluster: Cluster, tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Release]:
-    chain = {"task": LARGE_TASK, "options": [*OPTIONS, *TRAINING, "--sync", request.param]}
+    too_wide = ["--common-examples", "none"]  # examples with so many features do not fit into a ConfigMap
+    chain = {"task": LARGE_TASK, "options": [*OPTIONS, *TRAINING, *too_wide, "--sync", request.param]}
     yield from install(cluster, tmp_path, request.param, VALUES | {"chain": chain})
 
 
