@@ -33,7 +33,7 @@ help: ## show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-15s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
 	@echo "  ARGS=\"...\" is handed to the command of demo, run, kafka, test, test-slow, test-flower, soak and bench"
 
-SETUP = command -v $(PYTHON) >/dev/null || { echo "FLoBC needs Python 3.11 or newer, and there is no $(PYTHON) here: install it (Debian, Ubuntu: sudo apt install python3 python3-venv) and try again." >&2; exit 1; }; $(PYTHON) tools/setup.py
+SETUP = command -v $(PYTHON) >/dev/null || { echo "FLoBC needs Python 3.14 or newer, and there is no $(PYTHON) here: install it (for example with: uv python install 3.14) and try again." >&2; exit 1; }; $(PYTHON) tools/setup.py
 
 setup: ## make or repair all of .venv (the other targets set up what they need)
 	@$(SETUP)

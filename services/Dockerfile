@@ -2,7 +2,7 @@
 #   docker build -f services/Dockerfile --target trainer -t flobc-trainer .
 # docs/operate/containers.md explains the build arguments and the design.
 # The targets without torch come first, because a builder without BuildKit builds every stage before its target.
-ARG BASE=python:3.11-slim
+ARG BASE=python:3.14-slim
 
 # uv installs extras of pyproject.toml into /opt/venv, with the versions and hashes of the lock file.
 # uv itself stays in this stage.

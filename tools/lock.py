@@ -42,7 +42,7 @@ def resolve(extras: Iterable[str], preferred: str) -> list[str]:
     Returns:
         The text of each pinned requirement, with its hashes.
     """
-    command = ["uv", "pip", "compile", "--quiet", "--universal", "--python-version", "3.11"]
+    command = ["uv", "pip", "compile", "--quiet", "--universal", "--python-version", "3.14"]
     command += ["--generate-hashes", "--no-header", "--no-annotate"]
     command += [f"--extra={extra}" for extra in extras]
 

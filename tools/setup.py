@@ -12,13 +12,13 @@ import os
 import shutil
 import sys
 
-if sys.version_info < (3, 11):  # noqa: UP036 - an older python3 must explain the problem
-    for name in ("python3.14", "python3.13", "python3.12", "python3.11"):
+if sys.version_info < (3, 14):  # noqa: UP036 - an older python3 must explain the problem
+    for name in ("python3.14", "python3.15"):
         if shutil.which(name):
             os.execvp(name, [name, *sys.argv])
     raise SystemExit(
-        f"FLoBC needs Python 3.11 or newer and found only {sys.version.split()[0]} ({sys.executable}): "
-        "install a newer python3 (Debian, Ubuntu: sudo apt install python3 python3-venv) and try again."
+        f"FLoBC needs Python 3.14 or newer and found only {sys.version.split()[0]} ({sys.executable}): "
+        "install one (for example with: uv python install 3.14) and try again."
     )
 
 import ast

@@ -1,6 +1,6 @@
-"""Create `.venv-arm`, whose `bin/python` is Debian's Python for 64-bit Arm under qemu, with the locked packages.
+"""Create `.venv-arm`, whose `bin/python` is conda-forge's Python for 64-bit Arm under qemu, with the locked packages.
 
-This needs Debian's apt and 7 GB of disk space, but neither root nor Docker: all packages are only unpacked.
+This needs Debian's apt, micromamba and 7 GB of disk space, but neither root nor Docker: all packages are only unpacked.
 
 Usage: .venv/bin/python -m tools.setup_arm
 """
@@ -15,7 +15,7 @@ from tools.setup import MAIN_LOCK, READY, ROOT, TORCH_LOCK, StepError, run_step
 from tools.setup_lowest import run_uv
 
 DIRECTORY = ROOT / ".venv-arm"
-PYTHON = f"python{sys.version_info.major}.{sys.version_info.minor}"
+PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 EXTRAS = ("huggingface", "services")
 # torch reads the processor's type from these files, and qemu would show it those of the host. This is a Neoverse N1.
 CPU_ID = "0x00000000413fd0c1\n"
@@ -32,8 +32,8 @@ CPU revision\t: 1
 LAUNCHER = """\
 #!/bin/sh
 # -0 makes this file sys.executable, so that child processes are emulated too.
-export PYTHONHOME={system}/usr PYTHONPATH={path} NUMBA_CACHE_DIR={cache}
-exec {qemu} -cpu neoverse-n1 -L {system} -0 "$0" {system}/usr/bin/{python} "$@"
+export PYTHONHOME={prefix} PYTHONPATH={path} NUMBA_CACHE_DIR={cache}
+exec {qemu} -cpu neoverse-n1 -L {system} -0 "$0" {prefix}/bin/python3 "$@"
 """
 
 
@@ -68,6 +68,13 @@ def unpack_debian_packages(folder: Path, packages: list[str], architecture: str 
     shutil.rmtree(state)
 
 
+def install_python(prefix: Path) -> None:
+    """Install conda-forge's Python for Arm. Debian's stable release has only an older version."""
+    command = ["micromamba", "create", "--yes", "--prefix", str(prefix), "--platform", "linux-aarch64"]
+    channel = ["--override-channels", "--channel", "conda-forge"]
+    run_step("installing Python for Arm", *command, *channel, f"python={PYTHON_VERSION}")
+
+
 def describe_processor(system: Path) -> None:
     """Write the files from which libraries learn what an Arm processor can do."""
     cores = range(os.cpu_count() or 1)
@@ -80,7 +87,7 @@ def describe_processor(system: Path) -> None:
         (folder / "midr_el1").write_text(CPU_ID)
 
 
-def write_launcher(system: Path, packages: Path) -> Path:
+def write_launcher(system: Path, prefix: Path, packages: Path) -> Path:
     """Write the program that runs the emulated Python with this repository's code, and return it."""
     folders = [ROOT, *sorted(path.parent for path in ROOT.glob("services/*/flobc_*")), packages]
     values = {
@@ -88,7 +95,7 @@ def write_launcher(system: Path, packages: Path) -> Path:
         "path": os.pathsep.join(map(str, folders)),
         "cache": DIRECTORY / "numba",
         "qemu": DIRECTORY / "qemu/usr/bin/qemu-aarch64-static",
-        "python": PYTHON,
+        "prefix": prefix,
     }
     quoted_values = {name: shlex.quote(str(value)) for name, value in values.items()}
 
@@ -103,9 +110,12 @@ def main() -> None:
     """Replace the environment with a new one."""
     if not shutil.which("apt-get"):
         raise SystemExit("The emulated Arm is made of Debian's packages, but there is no apt-get; run this on Debian.")
+    if not shutil.which("micromamba"):
+        raise SystemExit("The emulated Arm gets its Python from conda-forge; install micromamba and try again.")
 
     shutil.rmtree(DIRECTORY, ignore_errors=True)
     system = DIRECTORY / "system"
+    prefix = DIRECTORY / "python"
     packages = DIRECTORY / "packages"
 
     extras = [f"--extra={extra}" for extra in EXTRAS]
@@ -114,11 +124,12 @@ def main() -> None:
 
     try:
         unpack_debian_packages(DIRECTORY / "qemu", ["qemu-user-static"])
-        unpack_debian_packages(system, [PYTHON, "libstdc++6", "libgomp1"], "arm64")
+        unpack_debian_packages(system, ["libstdc++6", "libgomp1", "zlib1g"], "arm64")
+        install_python(prefix)
         describe_processor(system)
         run_uv("installing the locked packages for Arm", "pip", "install", *target, *requirements)
 
-        launcher = write_launcher(system, packages)
+        launcher = write_launcher(system, prefix, packages)
         run_step("checking that torch imports", str(launcher), "-c", "import torch")
     except StepError as error:
         raise SystemExit(f"The set-up failed:\n{error}\nFix this and run it again.") from None

@@ -16,7 +16,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     # .ci/run installs Debian's packages as root, and the sandbox of sites creates namespaces.
-    container: {image: "python:3.11-bookworm", options: --privileged --init --shm-size 2g}
+    container: {image: "python:3.14-trixie", options: --privileged --init --shm-size 2g}
     steps:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0, persist-credentials: false}

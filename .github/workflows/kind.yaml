@@ -37,7 +37,7 @@ jobs:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
-        with: {python-version: "3.11"}
+        with: {python-version-file: .python-version}
       - uses: azure/setup-helm@v4
         with: {version: "${{ matrix.helm }}"}
       - name: Install skaffold

@@ -19,7 +19,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
-        with: {python-version: "3.11"}
+        with: {python-version-file: .python-version}
       - id: names
         run: python tools/release.py describe "$GITHUB_REF_NAME" "${REGISTRY:?set this variable of the repository}/$GITHUB_REPOSITORY_OWNER" >> "$GITHUB_OUTPUT"
       - run: make check

@@ -11,7 +11,7 @@ defaults:
 jobs:
   release-check:
     runs-on: ubuntu-latest
-    container: {image: "python:3.11-bookworm", options: --privileged --init --shm-size 2g} # as in ci.yaml
+    container: {image: "python:3.14-trixie", options: --privileged --init --shm-size 2g} # as in ci.yaml
     strategy:
       fail-fast: false
       matrix: # a job may take six hours
@@ -31,7 +31,7 @@ jobs:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
-        with: {python-version: "3.11"}
+        with: {python-version-file: .python-version}
       - uses: mamba-org/setup-micromamba@v2
       - run: >-
           sudo apt-get update && sudo apt-get install -y etcd-server containernetworking-plugins conntrack debootstrap
@@ -46,8 +46,8 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - {system: ubuntu-latest, python: "3.14"}
-          - {system: macos-latest, python: "3.11"}
+          - {system: ubuntu-latest, python: "3.15"}
+          - {system: macos-latest, python: "3.14"}
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}

@@ -390,7 +390,7 @@ kafka:
     # prefer different nodes, and survive the loss of one (`flobc docs production`).
     replicas: 1
     # An image with Java, and with Kafka's jars in /opt/kafka/libs.
-    image: apache/kafka:4.1.1
+    image: apache/kafka:4.4.0
     # The size of its volume. The log needs 11 kB per kept block (`ledgers.keepBlocks`) with ten nodes.
     storage: 10Gi
     # The storage class of the volume; "" means the cluster's default.

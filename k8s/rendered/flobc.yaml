@@ -518,7 +518,7 @@ spec:
       terminationGracePeriodSeconds: 60
       containers:
       - name: kafka
-        image: apache/kafka:4.1.1
+        image: apache/kafka:4.4.0
         command: [sh, /config/start.sh]
         env:
         - name: FLOBC_INDEX

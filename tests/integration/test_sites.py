@@ -175,7 +175,6 @@ def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation, ot
     with socket.create_connection(("127.0.0.1", port + 2)) as connection:
         context = ssl.create_default_context(cadata=card["certificate"])
         context.set_alpn_protocols(["h2"])
-        context.options &= ~ssl.OP_IGNORE_UNEXPECTED_EOF  # Python 3.11.2 would hide that the server hangs up
         with (
             pytest.raises((ssl.SSLError, ConnectionError)),
             context.wrap_socket(connection, server_hostname="127.0.0.1") as tls,

@@ -35,7 +35,7 @@ class ChartBrokers:
 
     def __init__(self, folder: Path, replicas: int) -> None:
         if read_java_version() < 17:
-            pytest.skip(describe_missing("Java 17 with Maven"))
+            pytest.skip(describe_missing("Java 25 with Maven"))
         share_kafka_classes()
         self._folder = folder
         self._port = find_free_port()

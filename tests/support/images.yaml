@@ -11,8 +11,8 @@
 # programs   what a command, script or probe may call; the image may have more
 # busybox    further programs, which are BusyBox's and lack GNU's options
 python:
-  image: python:3.11-slim
-  source: github.com/docker-library/python, 3.11/slim-trixie/Dockerfile at 4f07059 (Python 3.11.15)
+  image: python:3.14-slim
+  source: github.com/docker-library/python, 3.14/slim-trixie/Dockerfile at 00bfe6f (Python 3.14.2)
   distribution: Debian 13
   libc: glibc
   shell: dash
@@ -33,7 +33,7 @@ redis:
   writes: [--dir]
   programs: [redis-server, redis-cli, mkdir]
 kafka:
-  image: apache/kafka:4.1.1
+  image: apache/kafka:4.4.0
   source: >-
     github.com/apache/kafka, docker/jvm/Dockerfile, read at 120d52d and in the history of a 4.x image, not at the tag.
     Its base is github.com/adoptium/containers, 21/jre/alpine/3.22/Dockerfile, which adds GNU's coreutils to Alpine.

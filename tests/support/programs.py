@@ -18,12 +18,12 @@ from flobc.ops.local.kafka import fetch_jars, read_java_version, start_kafka
 
 DEBIAN_PACKAGES = {
     "Fashion-MNIST": "dataset-fashion-mnist",
-    "Java 17 with Maven": "default-jdk-headless maven",
+    "Java 25 with Maven": "openjdk-25-jdk-headless maven",
     "bwrap": "bubblewrap",
     "cc": "gcc",
     "chromium-headless-shell": "chromium-headless-shell",
     "haproxy": "haproxy",
-    "javac": "default-jdk-headless",
+    "javac": "openjdk-25-jdk-headless",
     "openssl": "openssl",
     "prometheus": "prometheus",
     "promtool": "prometheus",
@@ -66,7 +66,7 @@ def require_kafka(*, in_container: bool = True) -> None:
     elif _has_java_and_maven():
         share_kafka_classes()
     else:
-        pytest.skip(describe_missing("Java 17 with Maven") + "; a running Docker engine can replace it")
+        pytest.skip(describe_missing("Java 25 with Maven") + "; a running Docker engine can replace it")
 
 
 @functools.cache

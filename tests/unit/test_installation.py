@@ -39,9 +39,9 @@ def test_the_lowest_versions_fit_together() -> None:
     direct = sum(
         (project["optional-dependencies"][name] for name in ("data", "services", "torch")), project["dependencies"]
     )
-    actual = resolve("\n".join(direct), "--resolution", "lowest-direct", "--python-version", "3.11")
+    actual = resolve("\n".join(direct), "--resolution", "lowest-direct", "--python-version", "3.14")
     assert actual.returncode == 0, actual.stderr
-    assert "protobuf==5." in actual.stdout
+    assert "protobuf==6." in actual.stdout
 
 
 def test_the_zoo_installs_beside_the_locked_versions() -> None:

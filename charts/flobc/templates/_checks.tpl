@@ -152,7 +152,7 @@
 {{- end -}}
 {{- end -}}
 {{- if and (eq $values.kafka.mode "bundled") (regexMatch `(^|/)(bitnami[a-z]*/kafka|cp-kafka|redpanda)[:@]` $values.kafka.bundled.image) -}}
-{{- fail (printf "kafka.bundled.image is %s, which does not have Kafka's jars in /opt/kafka/libs; use for example apache/kafka:4.1.1." $values.kafka.bundled.image) -}}
+{{- fail (printf "kafka.bundled.image is %s, which does not have Kafka's jars in /opt/kafka/libs; use for example apache/kafka:4.4.0." $values.kafka.bundled.image) -}}
 {{- end -}}
 {{- end -}}
 

@@ -23,10 +23,10 @@ from flobc.errors import FlobcError, UsageError
 from flobc.host.cache_directory import get_cache
 from flobc.ops.local.free_ports import find_free_port
 
-KAFKA_VERSION = "4.1.1"
+KAFKA_VERSION = "4.4.0"
 _IMAGE = f"apache/kafka:{KAFKA_VERSION}"
 _POM = Path(__file__).with_name("pom.xml")
-_MIN_JAVA = 17
+_MIN_JAVA = 25
 _FETCH_TIMEOUT_S = 900
 # Small and quick to start: the serial collector keeps the broker under 600 MiB and on one core, and the first compiler
 # tier is enough for a process that lives for minutes.
@@ -52,7 +52,7 @@ def find_runner(directory: Path, port: int) -> JavaRunner:
     The first call may download Kafka.
 
     Raises:
-        UsageError: If this machine has neither a Docker engine nor Java 17 and Maven.
+        UsageError: If this machine has neither a Docker engine nor Java 25 and Maven.
     """
     if _is_docker_ready():
         return _build_docker_runner(directory, port)
@@ -61,7 +61,7 @@ def find_runner(directory: Path, port: int) -> JavaRunner:
         return JavaRunner(program, "127.0.0.1")
     raise UsageError(
         f"Kafka cannot run here, because it needs a running Docker engine, or Java {_MIN_JAVA} and Maven. "
-        "Install Java and Maven (Debian, Ubuntu: sudo apt install openjdk-17-jre-headless maven) and try again."
+        "Install Java and Maven (Debian, Ubuntu: sudo apt install openjdk-25-jre-headless maven) and try again."
     )
 
 

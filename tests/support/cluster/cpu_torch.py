@@ -21,8 +21,8 @@ from tests.support.cluster.binaries import get_cache, install_package
 
 # A fixed port, because the address is part of the key under which Docker caches the layer.
 _ADDRESS = ("127.0.0.1", 15002)
-_BUILD = "cpu_generic_py311*"
-_TAG = "cp311-cp311-linux_x86_64"
+_BUILD = "cpu_generic_py314*"
+_TAG = "cp314-cp314-linux_x86_64"
 
 
 def has_torch(version: str) -> bool:
@@ -53,7 +53,7 @@ def serve_index(version: str) -> Iterator[str]:
 
 
 def _pack_wheel(prefix: Path, version: str, wheel: Path) -> None:
-    packages = prefix / "lib" / "python3.11" / "site-packages"
+    packages = prefix / "lib" / "python3.14" / "site-packages"
     files = {
         str(path.relative_to(packages)): path
         for name in ("torch", "torchgen", "functorch")

@@ -20,7 +20,7 @@ RECIPES = Path(__file__).with_name("images")
 DEBIAN = "localhost/flobc-test/debian:trixie"
 STAND_INS = tuple(name for name in IMAGES if (RECIPES / f"{name}.Dockerfile").exists())
 LABEL = "flobc.test.stand-in"
-_PYTHON_VERSION = "3.11.17"
+_PYTHON_VERSION = "3.14.8"
 _CERTIFICATES = Path("/etc/ssl/certs/ca-certificates.crt")
 
 
@@ -45,11 +45,11 @@ def prepare_stand_in(name: str) -> Path:
     folder.mkdir(parents=True)
     if name == "python":
         shutil.copy(_CERTIFICATES, folder)
-        prefix = install_package("python", _PYTHON_VERSION, "*_cpython")
-        shutil.copy(prefix / "bin" / "python3.11", folder)
+        prefix = install_package("python", _PYTHON_VERSION, "*_cp314")
+        shutil.copy(prefix / "bin" / "python3.14", folder)
         # The original has no bytecode and no tests either.
         unwanted = shutil.ignore_patterns("__pycache__", "test", "tests", "idle_test", "site-packages")
-        shutil.copytree(prefix / "lib" / "python3.11", folder / "library", ignore=unwanted)
+        shutil.copytree(prefix / "lib" / "python3.14", folder / "library", ignore=unwanted)
     if name == "kafka":
         shutil.copytree(fetch_jars(), folder / "libs")
     software = (RECIPES / f"{name}.Dockerfile").read_text()

@@ -107,7 +107,7 @@
 - {names: chain.task, values: {chain: {task: "hospital.tasks:scans"}}}
 - {names: chain.task, use: digits, values: {chain: {task: cifar10}}}
 - {names: data.partition, values: {data: {partition: random}}}
-- {names: kafka.bundled.image, use: "apache/kafka:4.1.1", values: {kafka: {bundled: {image: "bitnami/kafka:3.9.0"}}}}
+- {names: kafka.bundled.image, use: "apache/kafka:4.4.0", values: {kafka: {bundled: {image: "bitnami/kafka:3.9.0"}}}}
 - {names: tracing.endpoint, values: {tracing: {endpoint: "grpc://collector:4317"}}}
 - {names: image.registry, values: {image: {registry: "registry.example.org/flobc:1.0"}}}
 - {names: image.references.trainer, values: {image: {references: {trainer: trainer}}}}

@@ -11,7 +11,7 @@ import pytest
 from flobc.errors import UsageError
 from flobc.ops.local.kafka import KAFKA_VERSION, fetch_jars, find_runner, read_java_version
 
-JAVA = "echo 'openjdk version \"17.0.15\" 2025-04-15' >&2"
+JAVA = "echo 'openjdk version \"25.0.3\" 2026-04-21' >&2"
 MAVEN = """
 echo called >> "$(dirname "$0")/calls"
 sleep 0.2
@@ -51,7 +51,7 @@ def count_fetches(tmp_path: Path) -> int:
 
 
 def test_invalid_machine_without_docker_and_java_is_told_what_to_install(install: Install, tmp_path: Path) -> None:
-    with pytest.raises(UsageError, match="sudo apt install openjdk-17-jre-headless maven") as raised:
+    with pytest.raises(UsageError, match="sudo apt install openjdk-25-jre-headless maven") as raised:
         find_runner(tmp_path, 9092)
     assert "\n" not in str(raised.value)
 
@@ -63,9 +63,9 @@ def test_reads_the_version_of_java(install: Install, says: str, version: int) ->
 
 
 def test_invalid_java_is_too_old(install: Install, tmp_path: Path) -> None:
-    install("java", "echo 'java version \"11.0.2\"' >&2")
+    install("java", "echo 'java version \"21.0.2\"' >&2")
     install("mvn", MAVEN)
-    with pytest.raises(UsageError, match="Java 17"):
+    with pytest.raises(UsageError, match="Java 25"):
         find_runner(tmp_path, 9092)
 
 
