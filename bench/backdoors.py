@@ -3,8 +3,6 @@
 It needs Fashion-MNIST, and prints one line for each run. A run takes about 15 seconds.
 """
 
-from __future__ import annotations
-
 import argparse
 from dataclasses import dataclass
 

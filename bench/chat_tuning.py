@@ -10,8 +10,6 @@ chats. FLoBC runs its two commands, each in a new process. Times and memory incl
 # Each process imports only what it measures.
 # ruff: noqa: PLC0415
 
-from __future__ import annotations
-
 import argparse
 import functools
 import json

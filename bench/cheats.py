@@ -5,8 +5,6 @@ non-IID data, this can be far from 1, so a changed update is also compared with 
 vector with the length of an honest update, because no other length would earn more.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import statistics

@@ -5,8 +5,6 @@ default rules. The models still improve then, so a codec that delays their chang
 Fashion-MNIST. A run takes from 2 to 30 seconds.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import statistics

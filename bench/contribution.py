@@ -6,8 +6,6 @@ evaluations per round, and are summed over all rounds. In the ``partial`` game, 
 scaled up to the round's total, so a small coalition takes a short step.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import statistics

@@ -4,8 +4,6 @@ Each image has 3 MiB and is made when it is read. Every image is read in each ro
 ``LIMIT_GIB``, which is less than the larger dataset.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

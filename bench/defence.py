@@ -3,8 +3,6 @@
 It needs Fashion-MNIST and the extra ``operator``. Each part takes some minutes. Seeds below 1600 were used for tuning.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

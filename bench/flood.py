@@ -6,8 +6,6 @@ records differ, so no cache helps. The table has the median time of a round besi
 fails if a flood makes rounds more than twice as long. The machine must be idle.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

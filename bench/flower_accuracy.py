@@ -8,8 +8,6 @@ evaluation, or by all clients.
 Usage: python bench/flower_accuracy.py APP [--seeds 8] [--clients 4] [--run-config "key=value ..."]
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

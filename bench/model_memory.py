@@ -4,8 +4,6 @@ There are four validators, and the training is trivial. The result is the highes
 contains about 0.4 GB for Python and its libraries, whatever the model's size.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

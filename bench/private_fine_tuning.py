@@ -6,8 +6,6 @@ have the same examples, adapter, epsilon and number of passes over the data. The
 The second part measures the peak memory of a private round, in which one trainer has 500 or 5,000 examples.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

@@ -5,8 +5,6 @@ the rarer class. A sixth of each table's rows is used only for the schema. The n
 the lowest and the highest value.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import tempfile

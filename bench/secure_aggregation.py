@@ -4,8 +4,6 @@ There are ten trainers and 1.2 M parameters, and almost no training. Flower runs
 as FLoBC has them, and with only four neighbours for each client, which is faster and withstands fewer colluders.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import statistics

@@ -4,8 +4,6 @@ It counts everything from the start of Kafka: the commands that found the federa
 nodes. The study is a no-code study of a small table. CPU time is that of the whole machine, which must be idle.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import subprocess

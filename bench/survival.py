@@ -6,8 +6,6 @@ gets all patients in one table, and then only the 60 % on which the chain trains
 column is that of ``flobc model evaluate``.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import io

@@ -5,8 +5,6 @@ is the CPU time of each role, divided by the number of accepted updates. It also
 log, and those that the last process of trainers gets from the ledger. With the synthetic task, it has one trainer.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

@@ -6,8 +6,6 @@ The models are those of ``examples/language_model.py``.
 ``--kafka`` runs real services instead, and counts all bytes that Kafka receives in one round. This takes some minutes.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import shutil

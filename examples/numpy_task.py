@@ -1,7 +1,5 @@
 """Softmax regression in plain numpy. A task does not need torch. Try it with: flobc run numpy_task.py."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from flobc import (

@@ -5,8 +5,6 @@ packages, but not root. ``images`` needs Fashion-MNIST, from ``flobc data fetch 
 ``dataset-fashion-mnist``. ``cohort`` needs pip, which downloads one package of 4 MB without installing it.
 """
 
-from __future__ import annotations
-
 import argparse
 import csv
 import re

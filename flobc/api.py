@@ -3,8 +3,6 @@
 The functions print nothing, and change neither the allocator nor the garbage collector of the calling program.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from os import PathLike

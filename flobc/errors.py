@@ -19,8 +19,6 @@
         └── IncompleteError     data for a check is missing: say which, exit with status 3
 """
 
-from __future__ import annotations
-
 import sysconfig
 import traceback
 

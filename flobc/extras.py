@@ -5,8 +5,6 @@ API) run inside :func:`explaining_missing_extras`. Code that would notice a miss
 files or started processes calls :func:`require_extras` first.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Describe the layout of a class: its fields with their types, which is all that its encoding depends on."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import typing

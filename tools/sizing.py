@@ -1,7 +1,5 @@
 """Builds docs/operate/sizing.md from the formulas of ``flobc/ops/sizing.py``, and from those for the network."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from flobc.ops.sizing import (

@@ -7,8 +7,6 @@ wrapper seeds their random generators, so both sides start from the same model a
 The first call creates an environment with Flower, torch and TensorFlow in .bench/baselines.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Provide a part of Fashion-MNIST in the form in which each baseline reads its own data set."""
 
-from __future__ import annotations
-
 import pickle
 from pathlib import Path
 from typing import Any

@@ -3,8 +3,6 @@
 Usage: python -m bench.flower_baselines.runs BASELINE flower|chain SEED [OPTIONS OF flobc run]
 """
 
-from __future__ import annotations
-
 import json
 import pickle
 import re

@@ -5,8 +5,6 @@ each survivor, and a person must judge whether it behaves like the original. It 
 checkout. To try some survivors against more tests, repeat the seed with ``--only``, ``--tests`` and ``--seconds``.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

@@ -3,8 +3,6 @@
 Usage, in the environment of ``requirements.txt``: python -m bench.mutation.draw SEED COUNT [NUMBER ...]
 """
 
-from __future__ import annotations
-
 import ast
 import json
 import random

@@ -10,8 +10,6 @@ session of its own. A kill in a function counts only if its test also passes alo
 Usage: python -m bench.mutation.trials FOLDER_OF_COVERAGE SECONDS TEST_PATH ...
 """
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import gc

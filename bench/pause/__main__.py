@@ -5,8 +5,6 @@ median of the passes. The peers run in ``.bench/torchft``, which is created if i
 Java and Redis, 16 GiB of memory, and a machine that does nothing else.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import statistics

@@ -3,8 +3,6 @@
 Every connection to Kafka, to a validator and to the ledger crosses a delayed link. Only Redis is next to its ledger.
 """
 
-from __future__ import annotations
-
 import statistics
 import tempfile
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """The measurements of the benchmark, and the rows of its table."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial

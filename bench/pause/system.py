@@ -3,8 +3,6 @@
 All systems share one broker, which saves its start and lets Java compile it once. Each has its own Redis.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -4,8 +4,6 @@ Like the waiting tasks of ``bench/pause``, a training only shrinks the model. Bo
 nothing that a worker sends. The output is one JSON object, with the pause and the CPU time of a round for each peer.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import statistics

@@ -1,7 +1,5 @@
 """Create the virtual environments of the peers in ``.bench``, separate from the project's own."""
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 import subprocess

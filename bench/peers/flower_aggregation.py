@@ -8,8 +8,6 @@ seconds, and ``RULE_FORM_s_min``, the fastest repeat. FORM is one of:
 * ``legacy``: the older functions on lists of ndarrays (``flwr.server.strategy.aggregate``).
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import logging

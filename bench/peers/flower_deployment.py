@@ -13,8 +13,6 @@ With ``--framework numpy``, they do not load torch.
 of all processes together.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

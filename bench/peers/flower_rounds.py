@@ -3,8 +3,6 @@
 This module is imported in Flower's environment (``.bench/venv``).
 """
 
-from __future__ import annotations
-
 import argparse
 import faulthandler
 import itertools

@@ -8,8 +8,6 @@ Both train a copy of the app that names no dependencies. Otherwise ``flwr run`` 
 takes longer than the training.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

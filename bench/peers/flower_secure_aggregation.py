@@ -3,8 +3,6 @@
 This program runs in Flower's environment (``.bench/venv``). ``bench.secure_aggregation`` starts it.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

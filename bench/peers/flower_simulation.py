@@ -9,8 +9,6 @@ which Flower users cannot set. Each is the median of the rounds after the warm-u
 ``_mean`` contain the minimum and the mean.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import statistics

@@ -7,8 +7,6 @@ This program runs in Flower's environment (``.bench/venv``). Torch is imported f
 folder is in FLOBC_BENCH_PACKAGES.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import statistics

@@ -4,8 +4,6 @@
 with its adapter. Opacus samples the batches, clips the gradients, and chooses and adds the noise.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -4,8 +4,6 @@
 Usage: python -m bench.peers.opacus_tables EPSILON FILE...
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import math

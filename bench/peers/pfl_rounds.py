@@ -1,7 +1,5 @@
 """Run a workload of ``round_cost`` in pfl-research: ``python -m bench.peers.pfl_rounds WORKLOAD DATA.npz``."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

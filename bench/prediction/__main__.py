@@ -5,8 +5,6 @@ are stored, so the same command resumes; delete a row's file to repeat it. The f
 It needs Linux, scikit-learn, Java and Redis. The exit code is 1 if the two sides differ.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import logging

@@ -1,7 +1,5 @@
 """Summarise the rounds of both sides, and say where they differ."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Sequence

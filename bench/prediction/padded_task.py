@@ -4,8 +4,6 @@ It is written in numpy, because ten imports of torch would cost more CPU time th
 waits: its scenario has the durations.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from dataclasses import dataclass

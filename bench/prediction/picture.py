@@ -1,7 +1,5 @@
 """Draw what each of the three Helm values does to the accuracy, with the simulator's prediction beside it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

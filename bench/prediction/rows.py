@@ -1,7 +1,5 @@
 """The requests that both sides run, and what is recorded of a run."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Run a row with the services that ``flobc up`` starts. All rows share one broker, which saves its start."""
 
-from __future__ import annotations
-
 import os
 import statistics
 import tempfile

@@ -1,7 +1,5 @@
 """Calibrate a scenario with a load test, as a user does, and simulate a row with it."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import redirect_stdout
 from pathlib import Path

@@ -4,8 +4,6 @@ Both sides train on one thread, and test on 1,000 images after each round. FLoBC
 compresses, encrypts and signs each update, and its validators score the round on 1,000 more images.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

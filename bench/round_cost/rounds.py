@@ -1,7 +1,5 @@
 """Run a workload in FLoBC, with default rules: ``python -m bench.round_cost.rounds WORKLOAD DATA.npz [FOLDER]``."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

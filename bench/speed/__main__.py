@@ -7,8 +7,6 @@ work on the machine does not slow down only one side.
 The exit code is 1 if one of our own benchmarks failed, or if Flower was not measured and --require-peer is given.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

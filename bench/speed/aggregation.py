@@ -3,8 +3,6 @@
 Its keys end with ``_s`` (median seconds) or ``_s_min`` (fastest repeat).
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import statistics

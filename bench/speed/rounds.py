@@ -5,8 +5,6 @@ so blocks, models and updates are written to disk. ``--fedavg`` also measures pl
 computes what Flower does. The output is the median round with a table of its stages, or JSON with ``--json``.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import statistics

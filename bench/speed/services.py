@@ -5,8 +5,6 @@ parameters, and there is almost no training. The output is one JSON object with 
 a round's time, CPU time, memory and bytes are divided.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

@@ -4,8 +4,6 @@ Every update is trained, encoded, signed, scored by four validators, certified i
 ``peers/flower_training.py`` measures the same clients in Flower's Ray simulation, which only trains and averages.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import resource

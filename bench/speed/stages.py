@@ -1,7 +1,5 @@
 """Compute how long each stage of a round takes, from the services' logs."""
 
-from __future__ import annotations
-
 import json
 import statistics
 from collections import defaultdict
@@ -61,7 +59,7 @@ def read_stages(root: Path, first: int, last: int) -> Stages:
         try:
             start_s = first_of_all("certified", height - 1)
             points = [end(height) for end in ends.values()]
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             continue  # skip this round, because a line about it is missing in a log
         rounds.append(points[-1] - start_s)
 

@@ -4,8 +4,6 @@ The first start is not counted, because it compiles and caches code. Verifying t
 the round, and are not counted either. Nor are worker processes, which the task ``digits`` does not have.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

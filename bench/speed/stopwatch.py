@@ -1,7 +1,5 @@
 """Measure how the CPU time of this process is divided among some functions."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The rows of the speed table. Each names our measurement, and the peer's if there is one."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The same seed gives the same arrays, so two programs can use the same input with
 imported in FLoBC's and in Flower's environment, so it needs only numpy.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 import numpy as np

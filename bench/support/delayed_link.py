@@ -4,8 +4,6 @@ It loses nothing, and has neither TCP's slow start nor its window. So it shows t
 those of the kernel.
 """
 
-from __future__ import annotations
-
 import queue
 import socket
 import threading

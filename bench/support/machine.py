@@ -1,7 +1,5 @@
 """Describe the machine on which a benchmark runs, because results from different machines cannot be compared."""
 
-from __future__ import annotations
-
 import os
 import platform
 from importlib import metadata

@@ -1,7 +1,5 @@
 """The workloads of ``round_cost``, which FLoBC and pfl-research share: perceptrons on Fashion-MNIST."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 from dataclasses import dataclass

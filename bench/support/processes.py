@@ -5,8 +5,6 @@ are found too, and processes whose parent was killed. This works only on Linux, 
 ``/proc``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -4,8 +4,6 @@ As in a language model, the features have a large common part, so the loss hardl
 because a search needs hundreds of runs, and PyTorch takes three times as long for such small batches.
 """
 
-from __future__ import annotations
-
 import math
 from functools import cache
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Measure the CPU time, memory and network bytes of a running system, by role."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

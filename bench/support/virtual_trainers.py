@@ -4,8 +4,6 @@ Flower's processes lack some packages, such as torch. They import these packages
 is last on their import path.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import os

@@ -6,8 +6,6 @@ once. For images and segmentation, it averages the trainers' models and tests af
 FLoBC's kernels are compiled beforehand, because only the first run of an installation does that. Linux only.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

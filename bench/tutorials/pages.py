@@ -1,7 +1,5 @@
 """Execute the commands of a tutorial as its page shows them. The tests use this too."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Write ``work.json`` for a plain loop: the split of a tutorial's run, and how many examples its trainers processed."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict
 from pathlib import Path

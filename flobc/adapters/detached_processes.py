@@ -1,7 +1,5 @@
 """Start, find and stop background processes that continue after the command that started them has ended."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal
@@ -45,7 +43,7 @@ class DetachedProcess:
         """The id of the running process, or None."""
         try:
             pid_text, start_time = self.pid_file.read_text().split()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         return int(pid_text) if pid_text.isdigit() and _read_start_time(int(pid_text)) == start_time else None
 
@@ -208,7 +206,7 @@ def ask(*command: str, timeout_s: float = _ASK_S) -> str:
     """Return a command's output, or an empty string if it fails. Stderr is included: java prints its version there."""
     try:
         run = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""
     return "" if run.returncode else run.stdout + run.stderr
 

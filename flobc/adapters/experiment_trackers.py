@@ -4,8 +4,6 @@ The libraries are not FLoBC dependencies. Each is imported when a run asks for i
 variables, such as ``MLFLOW_TRACKING_URI`` and ``WANDB_MODE``.
 """
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Callable, Mapping
 from pathlib import Path

@@ -1,11 +1,9 @@
 """Stores that keep their data in this process's memory, for runs without a directory."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Collection, Iterator
-from typing import TYPE_CHECKING, Generic, TypeAlias, TypeVar
+from typing import TYPE_CHECKING
 
 from flobc.ports.stores import (
     Payload,
@@ -16,10 +14,7 @@ from flobc.protocol.blocks import Block, Header, compute_header_digest
 from flobc.protocol.messages import Seal, UpdateHeader
 
 if TYPE_CHECKING:
-    from flobc.learning.task_api.task import Vector
-
-
-V = TypeVar("V")
+    from flobc.learning.task_api.task import Vector  # noqa: F401 - MemoryModels names it
 
 
 class MemoryLog:
@@ -67,7 +62,7 @@ class MemoryPayloads:
         return sorted(headers, key=lambda header: (header.base_height, header.trainer, header.k))
 
 
-class MemoryValues(Generic[V]):
+class MemoryValues[V]:
     """Values by digest in a dict. If there are more than ``maximum``, the oldest are deleted."""
 
     def __init__(self, maximum: int = sys.maxsize) -> None:
@@ -95,7 +90,7 @@ class MemoryValues(Generic[V]):
                 self._values.pop(digest, None)
 
 
-MemoryModels: TypeAlias = MemoryValues["Vector"]
+MemoryModels = MemoryValues["Vector"]
 
 
 class MemoryBlocks:

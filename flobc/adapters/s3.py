@@ -4,8 +4,6 @@ Endpoint, region and credentials come from the environment, as for every AWS too
 ``AWS_ACCESS_KEY_ID``, ``AWS_SECRET_ACCESS_KEY``, ``AWS_CA_BUNDLE``, a profile, or the role of a pod.
 """
 
-from __future__ import annotations
-
 import io
 import os
 from collections import OrderedDict

@@ -1,7 +1,5 @@
 """Find the trainers that are members of a chain but do not take part: since when, and why, as far as it is known."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Say in one sentence what to do about all notices with the same cause."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 

@@ -13,8 +13,6 @@ The input is only certified blocks, so anyone can recompute the statement withou
 `flobc docs contribution` has the formulas, the measurements, and what can game the statement.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import math
 import statistics

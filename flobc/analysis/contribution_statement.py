@@ -1,7 +1,5 @@
 """Read a chain's contribution statement, and present it as text, a table or JSON. ``contribution.py`` computes it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from flobc.analysis.contribution import Contribution, ContributionTotals, Statement, estimate_block, find_obstacle

@@ -11,8 +11,6 @@ In doubt, the answer is no. Convergence is no fault, so it is not a notice. It h
 `flobc docs notices` has the measurements behind the numbers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import fmean, median, median_high

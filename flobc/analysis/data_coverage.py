@@ -1,7 +1,5 @@
 """How much of the training data has a trainer, and the words that say so."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 

@@ -6,8 +6,6 @@ lower. It also wins if its block states no loss, because the best model may then
 compared with a late one. A validator that lies can then only choose between these two.
 """
 
-from __future__ import annotations
-
 from math import fsum
 
 from flobc.chain.best_model import find_best

@@ -1,7 +1,5 @@
 """The commands that end and export the chain in a directory. Services do not import what reads these directories."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Say if a chain's updates change nothing. Every other finding would then name a wrong cause."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 

@@ -13,8 +13,6 @@ can make each other needed (ADR 103).
 `flobc docs notices` has the measurements behind the thresholds.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Say if a chain ends with a clearly higher validation loss than its best model had (CHAIN-35)."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 from typing import NamedTuple

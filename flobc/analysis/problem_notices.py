@@ -10,8 +10,6 @@ sites, the findings of ``site_table.py`` become notices too.
 `flobc docs notices` has the thresholds and the measurements behind them.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections import Counter, deque

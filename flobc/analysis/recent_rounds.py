@@ -1,7 +1,5 @@
 """Say how each trainer fared in the last rounds: its weight, when its updates arrived, and how late they were."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass

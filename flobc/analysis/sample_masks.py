@@ -1,7 +1,5 @@
 """Store a few test images with their true and predicted masks, for the report. They are not part of the chain."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Count the rounds in which a site was absent or left out."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

@@ -10,8 +10,6 @@ validator's word, so a liar can hide.
 ADR 62 has the measurements behind the thresholds.
 """
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections import defaultdict, deque

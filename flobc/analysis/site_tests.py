@@ -1,7 +1,5 @@
 """Store a run's results at each site, for the report and the explorer. The chain does not certify them."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Mapping, Sequence

@@ -3,8 +3,6 @@
 Validators, ledgers, the simulator and the commands share these words.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from flobc.protocol.consensus.state import ChainState

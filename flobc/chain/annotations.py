@@ -1,7 +1,5 @@
 """What pages and messages need beside a chain's blocks: names, attackers, rounds and its study."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

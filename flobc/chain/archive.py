@@ -12,8 +12,6 @@ Parts never change, and each appears as a whole or not at all. So any number of 
 once: at worst, two parts contain the same blocks.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import ExitStack, closing

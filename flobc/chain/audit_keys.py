@@ -4,8 +4,6 @@ A file contains the secrets of these updates, encrypted for the auditor's key in
 for the validators.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Find the best model of a stored or running chain (CHAIN-35)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import pairwise
 

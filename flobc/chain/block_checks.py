@@ -1,7 +1,5 @@
 """Read blocks and states from a source that may be damaged or dishonest, and return only what a quorum certified."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Proves that a study's chain is complete before its last round, because its trainers' scripts have finished."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from flobc.learning.user_code.task_names import is_script

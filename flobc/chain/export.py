@@ -1,7 +1,5 @@
 """Write a chain, or a part of it, as an export. ``flobc.chain.readers.export`` describes and reads the format."""
 
-from __future__ import annotations
-
 import json
 import os
 import zipfile

@@ -1,7 +1,5 @@
 """Read a genesis from a file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import read_regular

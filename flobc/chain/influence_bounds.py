@@ -5,8 +5,6 @@ a round in which all trainers take part with equal trust, and none is on probati
 a defence.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from fractions import Fraction
 from itertools import accumulate

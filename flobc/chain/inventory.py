@@ -7,8 +7,6 @@ A long list can hide a forged page. So unchecked files that are not FLoBC's own 
 verifier names them in its verdict (CHAIN-60). The rule lists what is harmless, because a forger can rename a page.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping

@@ -4,8 +4,6 @@ An invitation file holds an invitation that the operator signed, and the invitat
 file may join.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import secrets
@@ -96,7 +94,7 @@ def load_invitation(path: Path, genesis: Genesis) -> Invited:
 
     try:
         invited = _read_invited(text)
-    except (ValueError, KeyError, TypeError, AttributeError, RecursionError, ProtocolError):
+    except ValueError, KeyError, TypeError, AttributeError, RecursionError, ProtocolError:
         raise DataError(
             f"The file {path} is not an invitation, or is damaged; ask the operator for a new copy."
         ) from None

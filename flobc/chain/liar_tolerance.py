@@ -4,8 +4,6 @@ A quorum keeps the blocks correct (CHAIN-5). The model needs more: the honest va
 harm it. Otherwise a liar and one honest validator approve the updates of the liar's accomplices (JOINT-7).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from flobc.protocol.params import ChainParams

@@ -1,7 +1,5 @@
 """Read the directory of a system: its processes, their addresses, and which of them are running."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import math

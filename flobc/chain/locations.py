@@ -1,7 +1,5 @@
 """Open a chain where a user says that it is: a directory, an export, an archive, or ledgers as HOST:PORT,HOST:PORT."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections.abc import Callable, Sequence

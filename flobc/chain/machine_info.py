@@ -1,7 +1,5 @@
 """Describe the machine and the versions of packages with which a result was computed."""
 
-from __future__ import annotations
-
 import os
 import platform
 from importlib import metadata

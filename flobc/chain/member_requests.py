@@ -1,7 +1,5 @@
 """Send requests of a chain's members to its validators."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 

@@ -10,8 +10,6 @@ If a step is missing or damaged, the ledger fetches the whole model from a valid
 and all decisions follow from the stores, so several ledgers can share them.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Recompute models from payloads, and prove decisions on single updates."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from flobc.adapters.filesystem.stores import encode_model

@@ -6,8 +6,6 @@ or continuing this directory. That fact is stored in the user's home, because a 
 directory itself. It holds for one path with one genesis and these names, so a copy elsewhere is not the user's own.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import logging

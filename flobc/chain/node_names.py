@@ -1,7 +1,5 @@
 """Read the names of a chain's nodes, wherever the chain is stored (CHAIN-52)."""
 
-from __future__ import annotations
-
 import logging
 
 from flobc.chain.readers import ChainReader

@@ -1,7 +1,5 @@
 """Read and write a chain's annotations in the directory of a run or a system."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path

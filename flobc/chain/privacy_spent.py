@@ -1,7 +1,5 @@
 """Compute from a chain's record how much of their examples' privacy the trainers have spent (PRIV-15, PRIV-16)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 

@@ -5,8 +5,6 @@ and states are checked before anything is written, so the source need not be tru
 Ctrl-C, a crash or an outage, the same command continues where it stopped.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import closing

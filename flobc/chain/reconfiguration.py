@@ -1,7 +1,5 @@
 """Change a running chain: propose a plan, approve it as a validator, and wait until a block carries it out."""
 
-from __future__ import annotations
-
 import dataclasses
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Define the reports that a run sends to its observers after each round."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 

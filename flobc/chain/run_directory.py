@@ -17,8 +17,6 @@
     DIR/machines.txt    processor and package versions of each machine that worked on the run
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import json
@@ -206,7 +204,7 @@ def read_release(root: Path) -> str | None:
     """
     try:
         data = json.loads(read_regular(root / MARKER, _MAX_TEXT_BYTES) or b"")
-    except (OSError, ValueError, RecursionError, DataError):  # only commands that need the settings complain
+    except OSError, ValueError, RecursionError, DataError:  # only commands that need the settings complain
         return None
 
     read_format(_FORMAT, data, str(root / MARKER))

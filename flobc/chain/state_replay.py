@@ -1,7 +1,5 @@
 """Compute the state of a block where no states are stored. Services import this, and so it imports no reader."""
 
-from __future__ import annotations
-
 import itertools
 from typing import TYPE_CHECKING
 

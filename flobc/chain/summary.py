@@ -5,8 +5,6 @@ it is valid but *unused*, because a newer one took its place, or because the agg
 out*.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Count in how many rounds each trainer was. A valid chain can still lack the trainers that its broker has kept out."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Say who could read a chain's updates. Reviews, model cards, ``status`` and ``verify`` all use these words."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from flobc.chain.seeded_keys import SEEDED_NOISE_SALT, SEEDED_SALT

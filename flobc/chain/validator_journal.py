@@ -6,8 +6,6 @@ their updates and steps stay on disk. Any reader of the directory gets a model f
 moments and the residual follow only from aggregating the updates again, which the validator does after a restart.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from contextlib import suppress

@@ -13,8 +13,6 @@ After Kafka was lost, the log begins with a later round (CHAIN-21). The blocks b
 except that no log leads to them.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence

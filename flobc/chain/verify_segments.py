@@ -6,8 +6,6 @@ both parts have the same header at their boundary, no block is missing between t
 earlier part ends is the one from which the models of the later part are recomputed.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections import Counter
 from collections.abc import Callable, Iterable

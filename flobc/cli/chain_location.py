@@ -1,7 +1,5 @@
 """How commands that read a chain find it: by PATH (a directory, an export, or ledgers), or by ``--release``."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace

@@ -4,8 +4,6 @@ They differ from click's own in three ways. A mistake becomes one sentence that 
 are read by the same code as in scenario files (:mod:`flobc.config.value_types`). And help is divided into sections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial, wraps

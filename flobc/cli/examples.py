@@ -1,7 +1,5 @@
 """The examples that ``flobc init --example`` writes."""
 
-from __future__ import annotations
-
 import shutil
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tell an auditor what a study's folder proves, and what it does not."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import asdict
 from typing import Any

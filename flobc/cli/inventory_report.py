@@ -1,7 +1,5 @@
 """Tell an auditor which kind of folder was verified, and which of its files were not checked (CHAIN-41)."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterator

@@ -16,8 +16,6 @@ code  meaning
 ====  ===========================================================================
 """
 
-from __future__ import annotations
-
 import errno
 import gc
 import os

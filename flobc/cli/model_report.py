@@ -1,7 +1,5 @@
 """Tell an auditor what an exported model's folder proves, and what it does not."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, replace

@@ -1,7 +1,5 @@
 """Output of all commands: data on stdout, messages on stderr."""
 
-from __future__ import annotations
-
 import json
 import logging
 import math

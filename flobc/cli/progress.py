@@ -1,7 +1,5 @@
 """Progress of runs, simulations, experiments and chains: lines on stderr, or a live display on a terminal."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence

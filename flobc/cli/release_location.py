@@ -1,7 +1,5 @@
 """The option ``--release``, with which a command reaches a chain or a site on Kubernetes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING

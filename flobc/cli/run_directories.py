@@ -1,7 +1,5 @@
 """Find the directories of runs, and check the paths that commands write to."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What ``flobc run`` does: start a new run or resume a stopped one, and print its summary."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import time

@@ -4,8 +4,6 @@ The former come from the declarations that :mod:`flobc.config.parameters` collec
 parameters: the task, the data directory and the partitions.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable
 from dataclasses import dataclass

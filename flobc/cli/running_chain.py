@@ -1,7 +1,5 @@
 """The options with which a member names a running chain and its own key, and the connections to that chain."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, closing
 from dataclasses import dataclass

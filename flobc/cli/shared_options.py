@@ -1,7 +1,5 @@
 """Options and types of values that several commands share. An option means the same in every command that has it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial

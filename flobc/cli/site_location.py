@@ -1,7 +1,5 @@
 """The options with which a command reaches a site, in its directory or as a Helm release, and asks it for something."""
 
-from __future__ import annotations
-
 import secrets
 import shlex
 import time

@@ -1,7 +1,5 @@
 """``flobc study propose``."""
 
-from __future__ import annotations
-
 import dataclasses
 import tempfile
 import time

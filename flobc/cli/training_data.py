@@ -1,7 +1,5 @@
 """What commands say about training data that has no trainer."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from flobc.analysis.data_coverage import DataCoverage

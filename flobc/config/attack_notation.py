@@ -3,26 +3,21 @@
 This module needs no code of an attack.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from flobc.errors import UsageError
 from flobc.learning.user_code.plugins import split_arguments
 from flobc.text.did_you_mean import suggest
 from flobc.text.formatting import show_text
 
-A = TypeVar("A")
-
 MAX_SLOWDOWN = 1_000
 """A training of a second then takes a quarter of an hour. A greater factor is most likely a typing error."""
 
 
 @dataclass(frozen=True)
-class AttackSpec(Generic[A]):
+class AttackSpec[A]:
     """An attack, and the nodes that use it: those with these ``names``, or else a ``fraction`` of all."""
 
     attack: A
@@ -110,7 +105,7 @@ def find_node(name: str, nodes: int, role: str, sites: Sequence[str]) -> int:
     raise UsageError(f"There is no {role} {name!r}{suggest(name, sites)} Give {' or '.join(choices)}.")
 
 
-def choose_attackers(
+def choose_attackers[A](
     specs: Iterable[AttackSpec[A]], nodes: int, role: str, sites: Sequence[str] = (), what: str = "attacks"
 ) -> dict[int, A]:
     """Return each attacking node's attack by its number.
@@ -144,7 +139,7 @@ def choose_attackers(
     return attacks
 
 
-def validate_counts(specs: Iterable[AttackSpec[A]], nodes: int, role: str, what: str = "attacks") -> None:
+def validate_counts[A](specs: Iterable[AttackSpec[A]], nodes: int, role: str, what: str = "attacks") -> None:
     """Check that there are enough nodes for the attacks. This needs no data.
 
     Args:

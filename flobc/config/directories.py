@@ -1,7 +1,5 @@
 """The default directories of runs and data sets."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

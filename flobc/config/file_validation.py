@@ -6,10 +6,8 @@ A field gets the notation of the command line with ``parsed``::
         retry: Annotated[int, parsed(duration())] = 500    # a file says ``retry: 0.5s``
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from typing import Annotated, Any, TypeVar, get_args, get_origin
+from typing import Annotated, Any, get_args, get_origin
 
 from pydantic import (
     BaseModel,
@@ -72,10 +70,7 @@ class FileModel(BaseModel):
         return {name: value for name, value in self if name in self.model_fields_set}
 
 
-Model = TypeVar("Model", bound=FileModel)
-
-
-def read_model(model: type[Model], source: SourceFile, root: Node) -> Model:
+def read_model[Model: FileModel](model: type[Model], source: SourceFile, root: Node) -> Model:
     """Return the content of a file as a validated model.
 
     Args:

@@ -5,8 +5,6 @@ keys of scenarios and load plans, and docs/reference/parameters.md are all gener
 :mod:`flobc.preparation.resolve` turns given values into settings.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

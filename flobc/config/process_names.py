@@ -1,7 +1,5 @@
 """How the names of trainers and validators follow from the name of their process (``FLOBC_NAME``)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from flobc.protocol.names import get_asked_name, validate_name

@@ -1,7 +1,5 @@
 """The settings of a chain and of this machine, with every value filled in."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path

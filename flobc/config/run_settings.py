@@ -1,7 +1,5 @@
 """``RunSettings``: what a Python program asks of a run."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flobc.config.parameters import read_values

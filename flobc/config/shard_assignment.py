@@ -1,7 +1,5 @@
 """Which part of a data set belongs to a node."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

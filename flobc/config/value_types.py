@@ -3,8 +3,6 @@
 Quantities carry their unit: ``200ms`` is 200, ``30%`` is 300,000, ``5MB/s`` is 5,000,000.
 """
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import math

@@ -1,7 +1,5 @@
 """Parse YAML files into nodes, which know their line numbers, and turn nodes into the data that pydantic checks."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, field
 from typing import Any

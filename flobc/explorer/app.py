@@ -1,7 +1,5 @@
 """The web application: routes, security headers, error pages, and limits for connections and streams."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import resource

@@ -1,7 +1,5 @@
 """Run the explorer as a background process beside a run (``flobc run --web``)."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """What the explorer derives from valid blocks: the contribution statement, the table of sites, and the notices."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Follow the chain on one thread for all viewers. Each block is examined once and added to the index."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Serve read-only pages to this machine alone: those of a site, or a study's results. The caller gives the content."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager

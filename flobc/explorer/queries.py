@@ -1,7 +1,5 @@
 """The queries of the pages: totals, lists, curves and search. A page has at most ``PAGE`` rows."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

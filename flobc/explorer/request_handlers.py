@@ -1,7 +1,5 @@
 """Request handlers of the pages: they read the request, query the index or the source, and render a template."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from contextlib import suppress

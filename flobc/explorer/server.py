@@ -1,7 +1,5 @@
 """The explorer's web server, on its own thread."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -6,8 +6,6 @@ be read from the chain again. Therefore an index is deleted and rebuilt if it is
 release, or contains an invalid block.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import json

@@ -1,7 +1,5 @@
 """Say in words how a trainer's updates fare."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

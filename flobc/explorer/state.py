@@ -1,7 +1,5 @@
 """The state behind all pages: the chain's source, its index, and a verification that viewers can start."""
 
-from __future__ import annotations
-
 import functools
 import math
 import threading

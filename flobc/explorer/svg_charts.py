@@ -1,7 +1,5 @@
 """Draw charts as inline SVG, with a description for screen readers. This module also loads the page templates."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path

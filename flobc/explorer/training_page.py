@@ -1,7 +1,5 @@
 """The training page: curves, comparison with another chain, and files to download."""
 
-from __future__ import annotations
-
 import asyncio
 import csv
 import io

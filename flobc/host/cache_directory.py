@@ -1,7 +1,5 @@
 """Folders outside of any chain's directory."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

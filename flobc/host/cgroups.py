@@ -1,7 +1,5 @@
 """The limits that Linux's control groups set for this process, as in a container or a batch job."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ These settings affect the whole process. So only FLoBC's own programs and worker
 that other programs call.
 """
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import gc

@@ -5,8 +5,6 @@ Ctrl-C, so that the parent decides when to stop. It does not run the parent's sc
 ``if __name__ == "__main__"``. For the same reason, a function that a worker calls must be in an importable module.
 """
 
-from __future__ import annotations
-
 import gc
 import multiprocessing
 import os
@@ -23,15 +21,13 @@ from multiprocessing.context import BaseContext, ForkProcess, ForkServerProcess,
 from multiprocessing.process import BaseProcess
 from multiprocessing.queues import Queue
 from types import ModuleType
-from typing import Any, ParamSpec, TypeAlias, TypeVar, cast
+from typing import Any, cast
 
 import psutil
 
 from flobc.errors import FlobcError
 
-P = ParamSpec("P")
-T = TypeVar("T")
-Process: TypeAlias = BaseProcess
+type Process = BaseProcess
 
 _EXIT_TIMEOUT_S = 5.0
 
@@ -72,11 +68,11 @@ class ProcessPool(ProcessPoolExecutor):
         context = cast(BaseContext, self._recording_context)
         super().__init__(workers, context, _initialize_worker, (initializer, initargs))
 
-    def submit(self, function: Callable[P, T], /, *arguments: P.args, **options: P.kwargs) -> Future[T]:
+    def submit[T, **P](self, function: Callable[P, T], /, *arguments: P.args, **options: P.kwargs) -> Future[T]:
         """Schedule a call in a worker. The function, its arguments and its result must be picklable."""
         return super().submit(_run_job, function, arguments, options)
 
-    def call(self, function: Callable[..., T], *arguments: object) -> T:
+    def call[T](self, function: Callable[..., T], *arguments: object) -> T:
         """Call a function in a worker, and return its result or raise its exception.
 
         Raises:
@@ -85,7 +81,7 @@ class ProcessPool(ProcessPoolExecutor):
         with self._explaining_death():
             return self.submit(function, *arguments).result()
 
-    def get_result(self, future: Future[T]) -> T:
+    def get_result[T](self, future: Future[T]) -> T:
         """Wait for a job of this pool, and return its result or raise its exception.
 
         Raises:
@@ -327,7 +323,7 @@ def _exit_with_parent() -> None:
     os._exit(0)
 
 
-def _run_job(function: Callable[..., T], arguments: tuple[Any, ...], options: dict[str, Any]) -> T:
+def _run_job[T](function: Callable[..., T], arguments: tuple[Any, ...], options: dict[str, Any]) -> T:
     """In a worker: run a job, and make sure that the parent can unpickle any exception from it."""
     try:
         if _initializer_error is not None:

@@ -3,8 +3,6 @@
 Usage: ``python -m flobc.host.processor_levels``
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Write the model card of an exported model: its chain, the chain's rules, privacy, results and contributions."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

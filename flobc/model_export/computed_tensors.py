@@ -1,7 +1,5 @@
 """Give an export the chain's own bytes of the frozen tensors that this machine rounds differently."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from flobc.chain.readers import ChainReader

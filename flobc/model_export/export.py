@@ -1,7 +1,5 @@
 """Export a certified model to files, with all data that is needed to verify the model without FLoBC."""
 
-from __future__ import annotations
-
 import io
 import json
 import logging

@@ -5,8 +5,6 @@ in force certify the model's header. The header fixes the vector, and through it
 and genesis fix the tensors. The manifest is not certified, so what it says about the chain is computed again.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re
@@ -319,7 +317,7 @@ def _read_release(folder: Path) -> str | None:
         read_format(FORMAT, manifest, str(folder / MANIFEST))
     except VersionError:
         raise
-    except (OSError, ValueError, RecursionError, DataError):  # ``_read_manifest`` reports it as damage
+    except OSError, ValueError, RecursionError, DataError:  # ``_read_manifest`` reports it as damage
         return None
     return find_release(manifest)
 

@@ -3,8 +3,6 @@
 The signature covers every file, and so also the manifest with the block's certificate.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from flobc.errors import UsageError

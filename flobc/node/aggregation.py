@@ -10,8 +10,6 @@ Aggregation takes two passes over the coordinates. The first decodes the updates
 the memory that it needs hardly depends on their number. The second does all the rest (``step_computation.py``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace

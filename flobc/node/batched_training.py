@@ -1,10 +1,8 @@
 """Combine the trainings of several trainers in one process into batches, so that they are computed together."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from flobc.errors import NotFoundError
 from flobc.learning.task_api.task import TrainSettings, Vector
@@ -12,10 +10,7 @@ from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
 from flobc.ports.scheduler import Scheduler
 
-R = TypeVar("R")
-
-
-Finish = Callable[[Vector, TrainedUpdate], R]
+type Finish[R] = Callable[[Vector, TrainedUpdate], R]
 """Function that turns a base model and a trained update into the trainer's result. It runs on the worker."""
 
 
@@ -23,7 +18,9 @@ AddTraining = Callable[[Training, Finish[Any], Callable[[Any], None]], None]
 """Function that adds a training to a batch with trainings of other trainers; see ``BatchedTraining.add``."""
 
 
-def train_batch(engine: LearningEngine, trainings: Sequence[Training], finishes: Sequence[Finish[R]]) -> list[R | None]:
+def train_batch[R](
+    engine: LearningEngine, trainings: Sequence[Training], finishes: Sequence[Finish[R]]
+) -> list[R | None]:
     """Run several trainings together, on the calling thread.
 
     Args:
@@ -62,7 +59,7 @@ class BatchedTraining:
         self._scheduler = scheduler
         self._waiting: list[_Waiting] = []
 
-    def add(self, training: Training, finish: Finish[R], done: Callable[[R | None], None]) -> None:
+    def add[R](self, training: Training, finish: Finish[R], done: Callable[[R | None], None]) -> None:
         """Add a training to the next batch.
 
         Args:

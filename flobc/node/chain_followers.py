@@ -7,14 +7,12 @@ a ledger, checks their certificates, and takes its own part of each block's core
 record to the state and notify listeners.
 """
 
-from __future__ import annotations
-
 import os
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass, field
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from flobc.errors import FlobcError, TransientError
 from flobc.node.seeds import Durations
@@ -24,8 +22,6 @@ from flobc.ports.topics import LOG_KEY, Entry
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import Step, take_record
 from flobc.protocol.messages import Join, Presence, Record, get_record_type, read_record
-
-T = TypeVar("T")
 
 DEFAULT_VOTE_DELAY_MS = 50
 
@@ -149,7 +145,7 @@ class LogFollower(Follower):
         return step
 
 
-def _notify(listeners: list[Callable[[T], None]], event: T) -> None:
+def _notify[T](listeners: list[Callable[[T], None]], event: T) -> None:
     for listener in listeners:
         listener(event)
 

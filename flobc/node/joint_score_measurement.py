@@ -15,8 +15,6 @@ With a large model, Adam needs no second training, and all use a sample
 Nothing here has to be exact: validators vote with their results.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable, Sequence
@@ -194,7 +192,7 @@ class References:
 
         try:
             return [self._filled_losses.get(digest, partial(self._evaluate_filled, model)) for digest, model in models]
-        except (TransientError, WorkerDied):
+        except TransientError, WorkerDied:
             raise
         except Exception as error:  # a user's task may raise anything; the other losses still count
             # The backstop averages a validator's recent losses, so filled and plain ones must not alternate (JOINT-8).
@@ -229,7 +227,7 @@ class References:
         try:
             with np.errstate(all="ignore"):  # a task may divide by a norm
                 loss = evaluate_many(self._engine.task, [constant_model], self._evaluation_examples)[0].loss
-        except (TransientError, WorkerDied):
+        except TransientError, WorkerDied:
             raise
         except Exception:  # a user's task may raise anything for such a model
             loss = math.nan
@@ -254,7 +252,7 @@ class References:
         try:
             sample = self.data.draw(self._count_reference_examples(), seed)
             return self._engine.hold(self._train_within_budget(start.model, sample, whole_round, seed))
-        except (TransientError, WorkerDied):
+        except TransientError, WorkerDied:
             raise
         except Exception as error:  # a user's task may raise anything; the losses still count, and the round continues
             logger.warning("A validator cannot train on its shard, so it gives every update the score 0: %s", error)
@@ -281,7 +279,7 @@ class References:
 
         try:
             return self._train_within_budget(start.model, common[rows], whole_round, seed)
-        except (TransientError, WorkerDied):
+        except TransientError, WorkerDied:
             raise
         except Exception as error:  # a user's task may raise anything for examples of another form
             logger.warning("A validator cannot train on the common examples, so they count as new: %s", error)

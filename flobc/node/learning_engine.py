@@ -6,8 +6,6 @@ computed only once. Scores are not shared, because each validator evaluates on i
 bytes and evict the least recently used entries. Evicted results are computed again when needed.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 import threading
@@ -17,7 +15,7 @@ from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import partial
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 import numpy as np
 
@@ -46,10 +44,8 @@ from flobc.protocol.messages import Fault, RoundResult, UpdateHeader
 from flobc.protocol.params import ChainParams
 from flobc.protocol.score_by_loss_or_accuracy import LOSS_LIMIT
 
-V = TypeVar("V")
 
-
-class _Known(Generic[V]):
+class _Known[V]:
     """A finished result. The cache stores this instead of a ``Future``, whose lock and condition take more memory."""
 
     __slots__ = ("_value",)
@@ -61,7 +57,7 @@ class _Known(Generic[V]):
         return self._value
 
 
-class ByteBoundedMemo(Generic[V]):
+class ByteBoundedMemo[V]:
     """LRU cache for the results of a pure function.
 
     If several threads need the same result, one thread computes it and the others wait.

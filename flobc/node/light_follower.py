@@ -1,7 +1,5 @@
 """The follower of a trainer service: it takes certified blocks from ledgers, and reads no log."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Sequence

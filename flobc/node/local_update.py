@@ -3,8 +3,6 @@
 Nothing here needs a key or the chain's state, so it can run in another process (``simulation/task_workers.py``).
 """
 
-from __future__ import annotations
-
 import math
 import time
 from abc import ABC, abstractmethod

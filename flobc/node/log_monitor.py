@@ -3,8 +3,6 @@
 ``flobc/protocol/roles/log_divergence.py`` has the rules and their reasons. This module adds the timers.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial

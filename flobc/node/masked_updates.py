@@ -1,7 +1,5 @@
 """Mask a trainer's update, and add up masked updates (MASK-5..MASK-7, MASK-13). Verifiers share this code."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from fractions import Fraction
 from typing import NamedTuple

@@ -7,8 +7,6 @@ checked against the newest header too. If a step is not available, the trainer f
 The trainer stores its model on disk now and then, and when it stops. So a restart costs a few steps, not a model.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import threading

@@ -12,8 +12,6 @@ secret, because a trainer that knew them could shape its update to count several
 A validator that lacks the sketch of a model states no novelties. They would pay for the steps that it has not seen.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import logging

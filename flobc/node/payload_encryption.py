@@ -1,7 +1,5 @@
 """Encrypt the payloads of updates, and decrypt them for validators and verifiers (PRIV)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import NamedTuple

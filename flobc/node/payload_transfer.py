@@ -10,8 +10,6 @@ signed header's Merkle root are kept. The number of open updates per trainer is 
 displaces only its own updates. ``get_positions`` gives the offsets from which to read again after a restart.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator

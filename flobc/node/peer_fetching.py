@@ -1,11 +1,9 @@
 """Stores that fetch missing models and payloads by digest from other nodes."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from flobc.errors import DataError, FlobcError
 from flobc.ports.stores import ModelStore, Payload, PayloadStore
@@ -15,7 +13,6 @@ if TYPE_CHECKING:
 
 RETRY_S = 0.5
 
-V = TypeVar("V")
 Fetch = Callable[[bytes], "Vector | None"]
 
 logger = logging.getLogger(__name__)
@@ -37,7 +34,7 @@ def fetch_with_retries(
     return None
 
 
-def get_if_intact(get: Callable[[bytes], V | None], name: bytes) -> V | None:
+def get_if_intact[V](get: Callable[[bytes], V | None], name: bytes) -> V | None:
     """Return a value from a store.
 
     Return None if it is missing or damaged, because other nodes may have a good copy.

@@ -4,8 +4,6 @@ An aggregation rule's state can be as large as many models. So its bytes are cut
 header names their digests. Nodes then store, fetch, export and delete them exactly like the optimiser's moments.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 from collections.abc import Callable, Mapping, Sequence

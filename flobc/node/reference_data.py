@@ -11,8 +11,6 @@ model fits the common examples of these classes clearly worse than those, the va
 It also does so if they lack the classes of much of its own data, or give these classes almost no share.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 from typing import Any
@@ -152,7 +150,7 @@ def _find_refusal(task: Task, genesis: Genesis, shard: Examples, common: CommonE
         if not _lacks_class(shard, common):
             return None  # the validator uses only the class shares, so the examples need no test
         deviations = _compare_classes(task, settings, shard, common)
-    except (TransientError, WorkerDied):
+    except TransientError, WorkerDied:
         raise
     except Exception as error:  # a user's task may raise anything for examples of another form
         return f"the task cannot train on them together with its own examples ({error})"

@@ -1,7 +1,5 @@
 """Retention: delete models and updates that the chain no longer needs, and bound how much a node stores."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection
 from typing import Protocol

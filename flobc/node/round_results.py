@@ -1,7 +1,5 @@
 """What a block's result must look like, as far as this follows without its updates. This loads no numpy."""
 
-from __future__ import annotations
-
 from typing import NamedTuple, cast
 
 from flobc.numerics.optimizer_state import CODECS_WITH_RESIDUAL, MOMENTS

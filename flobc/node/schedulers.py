@@ -4,8 +4,6 @@ On the virtual clock, jobs still run on several threads, but their results enter
 times. So a run's log does not depend on the speed of the machine.
 """
 
-from __future__ import annotations
-
 import contextvars
 import heapq
 import itertools
@@ -15,10 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Any, NamedTuple, TypeVar
-
-T = TypeVar("T")
-
+from typing import Any, NamedTuple
 
 HANDOVER_S = 0.0005
 """Jobs that need less CPU time than this run on the loop itself, because passing them to a thread would take longer."""
@@ -61,7 +56,7 @@ class VirtualScheduler:
         """The virtual time."""
         return self._now_ms
 
-    def submit(self, kind: str, work: Callable[[], T], duration_ms: int, done: Callable[[T], None]) -> None:
+    def submit[T](self, kind: str, work: Callable[[], T], duration_ms: int, done: Callable[[T], None]) -> None:
         """Schedule a job; its result arrives after ``duration_ms`` of virtual time."""
         # A job is short if the last one of its kind was. The first job of a kind always goes to a worker.
         is_short = kind not in self._waiting and self._cpu_s.get(kind, HANDOVER_S) < HANDOVER_S
@@ -168,7 +163,7 @@ class WallScheduler:
         """Return whether a job of another kind was submitted, and its result has not been handled yet."""
         return self._running.total() > self._running[other_than]
 
-    def submit(self, kind: str, work: Callable[[], T], duration_ms: int, done: Callable[[T], None]) -> None:
+    def submit[T](self, kind: str, work: Callable[[], T], duration_ms: int, done: Callable[[T], None]) -> None:
         """Start a job now; its result is handled as soon as it is ready."""
         self._running[kind] += 1
 

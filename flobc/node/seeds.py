@@ -3,8 +3,6 @@
 No random value depends on earlier ones, so the order of events does not matter.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 

@@ -5,8 +5,6 @@ on one *tile* of whole chunks, which stays in the processor's cache, and each la
 Tiles are independent, so the result does not depend on the number of threads.
 """
 
-from __future__ import annotations
-
 import enum
 import io
 from collections.abc import Sequence

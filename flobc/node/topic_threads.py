@@ -1,7 +1,5 @@
 """Read and write topics on separate threads, so that the event loop never blocks."""
 
-from __future__ import annotations
-
 import logging
 import queue
 import threading

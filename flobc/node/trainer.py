@@ -24,8 +24,6 @@ is sent. The next update includes it, unless the chain rejected the first one (A
 With secure aggregation, the trainer first announces a masking key, and trains once a block has it (MASK-2).
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Iterable, Sequence

@@ -6,8 +6,6 @@ bytes on their way, as TCP does. The window grows while acknowledgements come qu
 upload that fails remembers its unacknowledged records, and continues with them when it is sent again.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import queue
@@ -55,7 +53,7 @@ class Upload:
     def __init__(self, key: bytes, records: Iterable[bytes], trace: str = "") -> None:
         self.key = key
         traces = itertools.chain([(trace,)], itertools.repeat(()))
-        self._unsent = map(_Record, records, traces)
+        self._unsent = map(_Record, records, traces, strict=False)
         self._returned: deque[_Record] = deque()
         self._is_cancelled = False
         self.is_cut_short = False

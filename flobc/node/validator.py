@@ -13,15 +13,13 @@ A new reading key is stored durably before it is announced. It is deleted as soo
 contains it, because no update needs it then.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import logging
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from flobc.errors import FlobcError, LocalProtocolError, NotFoundError, TransientError
 from flobc.node.chain_followers import Environment, LogFollower
@@ -70,8 +68,6 @@ from flobc.protocol.roles.duty_types import (
 )
 from flobc.protocol.roles.masking_duties import MaskingRole, build_seed_shares, on_announced, on_endorsed
 from flobc.protocol.roles.reading_key_duties import find_oldest_number
-
-T = TypeVar("T")
 
 FEW_VOTES = 64
 """A batch of fewer votes waits for the running scoring jobs. A larger one is sent, because new jobs may keep coming."""
@@ -300,7 +296,7 @@ class ValidatorNode:
                 failed=functools.partial(self._on_votes, batch, [None] * len(batch)),
             )
 
-    def _start(
+    def _start[T](
         self,
         key: tuple[object, ...],
         work: Callable[[], T],

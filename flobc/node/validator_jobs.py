@@ -1,7 +1,5 @@
 """The computations of a validator: evaluate models, score updates on its private shard, and aggregate updates."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections import OrderedDict

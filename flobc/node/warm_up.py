@@ -4,8 +4,6 @@ numba compiles each kernel at its first call, which takes seconds in a new conta
 round would delay the whole chain. So it first computes a round of a tiny model, with the chain's codec and rules.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

@@ -7,12 +7,9 @@ Directions are made and read part by part, so no other array of a model's size i
 Nothing here has to be exact, but no result depends on the number of threads.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TypeAlias
 
 import numpy as np
 import numpy.typing as npt
@@ -22,7 +19,7 @@ from flobc.numerics.sketches import Sketcher
 from flobc.numerics.spare_arrays import allocate
 from flobc.numerics.thread_pool import for_each, split_into_tiles
 
-Int8s: TypeAlias = npt.NDArray[np.int8]
+type Int8s = npt.NDArray[np.int8]
 
 _BLOCK = 256
 _LARGEST_MANTISSA = 127

@@ -5,12 +5,10 @@ updates are combined, their numbers are converted to integers in a common unit. 
 themselves (:func:`find_units`). Sums are therefore exact, and all nodes get the same bytes.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -319,7 +317,7 @@ class ArraySource(UpdateSource):
         return [self._arrays[position][start:stop] for position in positions]
 
 
-Updates: TypeAlias = Sequence[Float32s] | Float32s | UpdateSource
+type Updates = Sequence[Float32s] | Float32s | UpdateSource
 """A list of float32[D] arrays, one float32[n, D] matrix, or a source that is read part by part."""
 
 

@@ -9,8 +9,6 @@ An image brings compiled kernels in a shared data folder. numba uses only a fold
 starts as a copy of them. They are compiled for a few classes of processors, of which the best usable one is chosen.
 """
 
-from __future__ import annotations
-
 import atexit
 import functools
 import hashlib
@@ -103,7 +101,7 @@ def _check_files(folder: Path) -> None:
     """
     try:
         recorded_checksums = json.loads((folder / _CHECKSUMS).read_bytes())
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         recorded_checksums = None
     # The files are read after the recorded checksums, so that no file is older than its entry.
     actual_checksums = _compute_checksums(folder)

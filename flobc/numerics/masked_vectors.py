@@ -8,8 +8,6 @@ updates, and it cannot overflow.
 Trained coordinates take 16 bits. Running statistics take 32, because those of one layer can differ by powers of ten.
 """
 
-from __future__ import annotations
-
 import bisect
 import math
 from collections.abc import Iterator, Sequence

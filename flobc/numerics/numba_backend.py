@@ -1,7 +1,5 @@
 """The only module that imports numba. The first call of a kernel loads it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

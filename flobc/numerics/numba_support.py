@@ -4,25 +4,20 @@ Kernels check no bounds, so their callers check the arrays with ``checked``. num
 kernel, because it takes longer to load than most commands take to run.
 """
 
-from __future__ import annotations
-
 import functools
 import threading
 from collections.abc import Callable
-from typing import Any, TypeAlias, TypeVar, cast
+from typing import Any, cast
 
 import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import LocalProtocolError
 
-Int32s: TypeAlias = npt.NDArray[np.int32]
-Int64s: TypeAlias = npt.NDArray[np.int64]
-Float32s: TypeAlias = npt.NDArray[np.float32]
-Float64s: TypeAlias = npt.NDArray[np.float64]
-
-Function = TypeVar("Function", bound=Callable[..., Any])
-Scalar = TypeVar("Scalar", bound=np.generic)
+type Int32s = npt.NDArray[np.int32]
+type Int64s = npt.NDArray[np.int64]
+type Float32s = npt.NDArray[np.float32]
+type Float64s = npt.NDArray[np.float64]
 
 
 _LOCK = threading.Lock()
@@ -60,7 +55,7 @@ def _load_backend() -> None:
     _backend = numba_backend
 
 
-def kernel(function: Function) -> Function:
+def kernel[Function: Callable[..., Any]](function: Function) -> Function:
     """Compile ``function`` at its first call. Other threads run Python code while it computes.
 
     Its result is the same on all processors, down to the last bit, because ``fastmath`` is off.
@@ -101,14 +96,16 @@ def get_address(data: bytes | bytearray) -> int:
     return np.frombuffer(data, np.uint8).ctypes.data
 
 
-def read_only(array: npt.NDArray[Scalar]) -> npt.NDArray[Scalar]:
+def read_only[Scalar: np.generic](array: npt.NDArray[Scalar]) -> npt.NDArray[Scalar]:
     """Return a read-only view of ``array``."""
     view = array.view()
     view.setflags(write=False)
     return view
 
 
-def checked(array: npt.NDArray[Any], dtype: type[Scalar], size: int, what: str) -> npt.NDArray[Scalar]:
+def checked[Scalar: np.generic](
+    array: npt.NDArray[Any], dtype: type[Scalar], size: int, what: str
+) -> npt.NDArray[Scalar]:
     """Return ``array`` as a read-only vector for kernels.
 
     Args:

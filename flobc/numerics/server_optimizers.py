@@ -12,8 +12,6 @@ number is clamped and rounded to float32, and subnormal numbers become 0.
 The plain model is overwritten, so the only new arrays are the new moments.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

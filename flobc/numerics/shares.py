@@ -3,8 +3,6 @@
 This needs only integers, so a verifier that recomputes no model does not load numpy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Literal

@@ -7,8 +7,6 @@ that is no longer than the width stays as it is, so the sketch of a small model 
 A sketch is linear: the sketch of a sum of vectors is the sum of their sketches. Nothing here has to be exact.
 """
 
-from __future__ import annotations
-
 import bisect
 import math
 from collections.abc import Iterator, Sequence

@@ -5,15 +5,11 @@ weights, that took up to 0.9 s, against 0.03 s for a copy into used memory. So a
 array when nothing refers to the array any more, and hands it out again. No caller has to give an array back.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections import defaultdict, deque
 
 import numpy as np
 import numpy.typing as npt
-
-from flobc.numerics.numba_support import Scalar
 
 SMALLEST_BYTES = 1 << 25
 """The allocator itself reuses smaller arrays."""
@@ -29,7 +25,7 @@ def keep_spare_arrays() -> None:
     _spares = defaultdict(lambda: deque(maxlen=_SPARES_PER_SIZE))
 
 
-def allocate(size: int, dtype: type[Scalar]) -> npt.NDArray[Scalar]:
+def allocate[Scalar: np.generic](size: int, dtype: type[Scalar]) -> npt.NDArray[Scalar]:
     """Return an array of shape (``size``,) with undefined contents, like ``np.empty``. Thread-safe."""
     size_bytes = size * np.dtype(dtype).itemsize
     if _spares is None or size_bytes < SMALLEST_BYTES:

@@ -5,20 +5,14 @@ never the result. Numba's own ``prange`` is not used, because its default thread
 Python threads enter it at once.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
-from typing import Generic, TypeVar
 
 from flobc.host.cgroups import list_core_limits
-
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 
 # With fewer coordinates, passing work to a thread (about 30 us) costs more than it saves.
 INLINE_COORDINATES = 1 << 16
@@ -94,7 +88,7 @@ def spread() -> AbstractContextManager[None]:
     return inline(False)
 
 
-def for_each(items: Iterable[Item], function: Callable[[Item], Result]) -> list[Result]:
+def for_each[Item, Result](items: Iterable[Item], function: Callable[[Item], Result]) -> list[Result]:
     """Return ``[function(item) for item in items]``, computed by the calling thread and the pool together.
 
     Each thread takes the next item until none is left, so no thread has to wake another one for each item. If several
@@ -121,7 +115,7 @@ def for_each(items: Iterable[Item], function: Callable[[Item], Result]) -> list[
         return [loop.results[index] for index in range(len(work))]
 
 
-class _SharedLoop(Generic[Item, Result]):
+class _SharedLoop[Item, Result]:
     """The items of one ``for_each``, and their results and errors by place."""
 
     def __init__(self, work: list[Item], function: Callable[[Item], Result]) -> None:
@@ -170,6 +164,6 @@ def split_into_tiles(size: int, unit: int = 1) -> list[tuple[int, int]]:
     return [(start, min(start + width, size)) for start in range(0, size, width)]
 
 
-def for_each_range(size: int, function: Callable[[int, int], Result], unit: int = ALIGNMENT) -> list[Result]:
+def for_each_range[Result](size: int, function: Callable[[int, int], Result], unit: int = ALIGNMENT) -> list[Result]:
     """Call ``function(start, stop)`` for the ranges of ``split_range``, in parallel."""
     return for_each(split_range(size, unit), lambda part: function(*part))

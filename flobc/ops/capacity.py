@@ -5,8 +5,6 @@ limit is below what a pod needs to start, and for the model. Data, activations a
 advice is more generous: it follows `flobc docs sizing`, and covers every limit, because they depend on each other.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable

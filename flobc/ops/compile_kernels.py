@@ -3,8 +3,6 @@
 Usage: ``XDG_CACHE_HOME=/usr/local/share python -m flobc.ops.compile_kernels``
 """
 
-from __future__ import annotations
-
 import fcntl
 from pathlib import Path
 

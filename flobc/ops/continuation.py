@@ -4,8 +4,6 @@ The new genesis has the members, params and training settings that were in force
 so operators who each run the command get the same chain id. Keys can stay, because each signature names its chain.
 """
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 from dataclasses import dataclass, replace

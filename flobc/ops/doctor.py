@@ -4,8 +4,6 @@ Each ``check_`` function yields findings and does not stop at the first problem.
 everything that the user named: a directory, Kafka, Redis or ledgers.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import platform
 import shlex

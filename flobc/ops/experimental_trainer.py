@@ -3,13 +3,10 @@
 ``flobc up`` and the chart start it in place of ``flobc_trainer``, so the service itself contains no attack.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TypeVar
 
 from pydantic import Field
 
@@ -28,8 +25,6 @@ from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import TrainerSettings
 from flobc_trainer.__main__ import run_program
 from flobc_trainer.service import run_trainer
-
-T = TypeVar("T")
 
 _STEP_S = 0.05
 """A slow trainer notices a stop as if each of its steps took this long."""
@@ -107,7 +102,7 @@ def build_wrapper(settings: ExperimentSettings, wait: Callable[[float], object])
     return wrap
 
 
-def _find_own(specs: Iterable[AttackSpec[T]], trainer: int) -> T | None:
+def _find_own[T](specs: Iterable[AttackSpec[T]], trainer: int) -> T | None:
     """Return the first attack or slowdown that names this trainer or applies to all, or None if there is none."""
     return next((spec.attack for spec in specs if not spec.names or str(trainer) in spec.names), None)
 

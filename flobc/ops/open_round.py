@@ -1,7 +1,5 @@
 """Read from the log how far the open round has come. A ledger has only the state of the last round that closed."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Iterator, Sequence
 

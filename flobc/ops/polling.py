@@ -1,19 +1,14 @@
 """Polling until a condition holds."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from flobc.errors import TransientError
 
 POLL_S = 0.5
 
-T = TypeVar("T")
 
-
-def wait_until(attempt: Callable[[], T], what: str, timeout_s: float) -> T:
+def wait_until[T](attempt: Callable[[], T], what: str, timeout_s: float) -> T:
     """Repeat an attempt every ``POLL_S`` seconds until it succeeds, and return its result.
 
     Args:

@@ -6,8 +6,6 @@ validators copy the first model from the old folder. Topics and Redis keys have 
 old chain stays as it is, and ``helm rollback`` serves it again.
 """
 
-from __future__ import annotations
-
 from flobc.adapters.kubernetes import Release
 from flobc.ops.continuation import Continuation, count_remaining_rounds
 from flobc.ops.k8s_jobs.reconfiguration import NEXT_OPTIONS, NEXT_PLAN

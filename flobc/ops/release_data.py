@@ -1,7 +1,5 @@
 """How a Helm release divides its training data, as its genesis Job records it and as commands find it."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from collections.abc import Mapping

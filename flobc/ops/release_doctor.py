@@ -4,8 +4,6 @@ The servers are checked from a ledger's pod, which has their addresses and crede
 let through. So the result is the same for bundled and external servers.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Sequence
@@ -142,7 +140,7 @@ def check_servers(
             CheckResult(each["level"], each["check"], each["message"], each["fix"])
             for each in json.loads(output.stdout)["findings"]
         ]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         reason = (output.stderr.splitlines() or ["it printed nothing."])[-1]
         yield CheckResult("problem", "servers and chain", f"not checked, because it failed in {pod.name}: {reason}")
         return

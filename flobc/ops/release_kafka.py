@@ -1,7 +1,5 @@
 """Connects to the Kafka that a Helm release brings, from outside its cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -4,8 +4,6 @@ Tests compare the formulas with the bytes of real chains and servers. All formul
 timeout, in which every trainer publishes one update.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from flobc.adapters.kafka.topic_settings import SEGMENT_BYTES

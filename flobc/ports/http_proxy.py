@@ -1,7 +1,5 @@
 """An HTTP proxy through which clients open tunnels to their servers (CONNECT)."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import re

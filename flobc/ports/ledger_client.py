@@ -1,7 +1,5 @@
 """Port: requests to ledgers. Callers must verify all data that they receive."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial

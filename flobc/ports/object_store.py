@@ -1,7 +1,5 @@
 """Port: an object store, which keeps whole files by name, such as a folder or a bucket."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from typing import IO, Protocol
 

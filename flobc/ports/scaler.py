@@ -1,7 +1,5 @@
 """Ports: a ``Scaler`` sets how many nodes of a role run, and a ``UsageMeter`` measures their CPU time."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal, Protocol

@@ -1,11 +1,7 @@
 """Port: time and concurrent jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Protocol
 
 
 class Scheduler(Protocol):
@@ -15,7 +11,7 @@ class Scheduler(Protocol):
     def now_ms(self) -> int:
         """Milliseconds since the scheduler started."""
 
-    def submit(self, kind: str, work: Callable[[], T], duration_ms: int, done: Callable[[T], None]) -> None:
+    def submit[T](self, kind: str, work: Callable[[], T], duration_ms: int, done: Callable[[T], None]) -> None:
         """Start a job, and return at once.
 
         Args:

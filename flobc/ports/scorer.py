@@ -1,7 +1,5 @@
 """The port through which a validator has models evaluated, and updates scored and aggregated."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

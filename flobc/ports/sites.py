@@ -1,7 +1,5 @@
 """Ports of a site: where its studies run, and how commands reach it. A machine and Kubernetes implement each."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path

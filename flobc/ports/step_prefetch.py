@@ -1,7 +1,5 @@
 """Fetch the step of a round while its seals are still on their way (CHAIN-65)."""
 
-from __future__ import annotations
-
 import contextvars
 import threading
 from collections.abc import Callable

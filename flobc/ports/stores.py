@@ -1,11 +1,9 @@
 """Ports: the log of consensus records, and the stores of blocks, payloads, models, steps, seals and core states."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeVar, overload
+from typing import TYPE_CHECKING, Protocol, overload
 
 from flobc.errors import DataError, LocalProtocolError
 from flobc.protocol.best_model import BestModel
@@ -18,9 +16,6 @@ from flobc.protocol.roles.log_checkpoint import Checkpoint
 
 if TYPE_CHECKING:
     from flobc.learning.task_api.task import Vector
-
-V = TypeVar("V")
-V_co = TypeVar("V_co", covariant=True)
 
 
 class RecordLog(Protocol):
@@ -196,14 +191,14 @@ class LocalStateStore(Protocol):
         """
 
 
-class Readable(Protocol[V_co]):
+class Readable[V](Protocol):
     """Something that gives values by digest."""
 
-    def get(self, digest: bytes, /) -> V_co | None:
+    def get(self, digest: bytes, /) -> V | None:
         """Return the value with this digest, or None if it is not stored."""
 
 
-class DigestStore(Readable[V], Protocol[V]):
+class DigestStore[V](Readable[V], Protocol):
     """A store of large values that never change, each under a name of 32 bytes."""
 
     def put(self, digest: bytes, value: V, /) -> None:
@@ -216,9 +211,9 @@ class DigestStore(Readable[V], Protocol[V]):
         """Delete all values except these."""
 
 
-ModelStore: TypeAlias = DigestStore["Vector"]
+type ModelStore = DigestStore[Vector]
 """Models, moments and residuals (float32[D]). A model's digest is its Merkle root (AGG-3)."""
-StepStore: TypeAlias = DigestStore[bytes]
+type StepStore = DigestStore[bytes]
 """Encoded steps, by the digest in their block's header (AGG-50)."""
 
 

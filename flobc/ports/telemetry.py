@@ -5,8 +5,6 @@ flag that says whether the trace is recorded. It is sent in Kafka headers and gR
 empty string means "no trace".
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import re

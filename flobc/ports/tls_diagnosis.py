@@ -1,7 +1,5 @@
 """Find out why a server refuses a TLS connection. Client libraries often report only that the connection was closed."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Callable
@@ -52,7 +50,7 @@ def ask_for_expiry(
         ):
             certificate = tls_socket.getpeercert() or {}
             return ssl.cert_time_to_seconds(str(certificate.get("notAfter")))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 
@@ -89,6 +87,6 @@ def ask_for_refusal(
     except ssl.SSLError as error:
         if any(word in str(error.reason) for word in _CERTIFICATE_REFUSAL_ALERTS):
             return f"it rejects our certificate: {error.reason}"
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pass
     return None

@@ -1,7 +1,5 @@
 """Port: a topic. Many nodes append records to it, and all nodes read the records of a partition in the same order."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass

@@ -4,8 +4,6 @@
 (ADR 114). All other chains get ``int16``.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from math import prod
 

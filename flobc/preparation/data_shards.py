@@ -1,7 +1,5 @@
 """Load the data of a chain's nodes. Every node divides the same data set in the same way, and keeps its own part."""
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 from collections.abc import Iterator, Mapping, Sequence
@@ -549,7 +547,7 @@ def _find_strata(splits: Splits, scheme: ShardScheme) -> Indices:
             "Splits."
         )
     _, group_numbers = np.unique(np.concatenate([splits.groups, splits.validation_groups]), return_inverse=True)
-    return group_numbers
+    return np.asarray(group_numbers)
 
 
 def _deal_validation(

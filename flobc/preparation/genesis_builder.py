@@ -1,7 +1,5 @@
 """Create a chain's genesis. For a run in one process, also derive all keys from one seed."""
 
-from __future__ import annotations
-
 import dataclasses
 import hashlib
 import logging

@@ -1,7 +1,5 @@
 """Choose the names of a new chain's trainers and validators."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections import Counter

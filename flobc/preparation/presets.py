@@ -3,8 +3,6 @@
 All are written as a user would write them. A preset lists only what differs from the declared defaults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Choose the settings that differential privacy needs, from the privacy budget and the number of rounds."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from math import ceil
 from typing import Any

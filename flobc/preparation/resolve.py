@@ -16,8 +16,6 @@ refused. Each value keeps its source.
 The codec ``auto`` needs the model's size, which may need data. So ``fit_to_model`` settles it for the genesis.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from collections.abc import Iterator
@@ -273,7 +271,7 @@ def _load_task(name: str) -> Task:
     try:
         warn_of_other_versions(name)
         return get_task(name)
-    except (DataError, MissingExtraError):
+    except DataError, MissingExtraError:
         raise
     except UsageError as error:
         raise ParameterError("task", str(error)) from error

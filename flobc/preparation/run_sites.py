@@ -1,7 +1,5 @@
 """Find which trainers and validators of a run form a site, as they would in a study."""
 
-from __future__ import annotations
-
 from flobc.chain.annotations import SiteNodes
 from flobc.config.process_names import name_by_number
 from flobc.config.run_parameters import ResolvedSettings
@@ -30,7 +28,7 @@ def list_sites(prepared: PreparedChain, shards: Shards) -> tuple[SiteNodes, ...]
     names = name_sites(prepared.settings, shards)
 
     if prepared.settings.validator_partition == BY_SITE:
-        return tuple(map(SiteNodes, names, trainers, validators))
+        return tuple(map(SiteNodes, names, trainers, validators, strict=True))
 
     # Groups are dealt by size, so validator i need not have the group of trainer i.
     validator_by_site = {",".join(groups): validators[index] for index, groups in enumerate(validator_groups)}

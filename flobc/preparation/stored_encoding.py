@@ -3,8 +3,6 @@
 The genesis holds only the encoding's digest, which also protects this file.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Which model of a chain is best by the validators' metrics (CHAIN-35). No block depends on this."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from flobc.errors import UsageError

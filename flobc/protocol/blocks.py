@@ -6,8 +6,6 @@ behind the header's digests. A node can delete the body later and get a copy fro
 header prove that the copy is correct.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import functools

@@ -5,8 +5,6 @@ the next ones. So the list of a chain's reconfigurations proves, starting from t
 block. All functions here take such a list, whose items ``verify_certified_headers`` has checked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from flobc.errors import VerificationError

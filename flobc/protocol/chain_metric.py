@@ -1,7 +1,5 @@
 """The metric that blocks state beside the loss (CHAIN-39, ROUND-18). No decision on an update depends on it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from flobc.errors import UsageError

@@ -3,8 +3,6 @@
 The genesis has the first configuration. Each later one is in the header of the block after which it is in force.
 """
 
-from __future__ import annotations
-
 import dataclasses
 
 from flobc.protocol.encoding import U64, Digest, Key

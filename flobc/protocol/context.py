@@ -1,7 +1,5 @@
 """What a rule knows of a round: the one argument of every rule (CHAIN-48)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial

@@ -22,8 +22,6 @@ dataclass                  its fields
 For each class a :class:`_Form` is built once from its annotations: a pair of functions that write and read the class.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import functools
@@ -34,11 +32,9 @@ import struct
 import types
 import typing
 from collections.abc import Callable, Mapping, Sequence
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 
 from flobc.errors import LocalProtocolError, RemoteProtocolError
-
-T = TypeVar("T")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -71,7 +67,7 @@ MAX_LENGTH = 1 << 24
 """Longest byte string or collection that a decoder accepts, far above any valid record (WIRE-5)."""
 
 
-def replace_fields(value: T, /, **changes: Any) -> T:
+def replace_fields[T](value: T, /, **changes: Any) -> T:
     """Return what ``dataclasses.replace`` does, in a tenth of the time. A round calls this seven times per update.
 
     The dataclass must have no cached property, because its value would be copied.
@@ -153,7 +149,7 @@ class _PackedFields:
                 if len(values[index]) != length:
                     return None
             return self._struct.pack(*values)
-        except (struct.error, TypeError):
+        except struct.error, TypeError:
             return None
 
     def unpack(self, data: bytes, offset: int) -> Sequence[Any] | None:
@@ -333,7 +329,7 @@ def _pack_integers(plain_form: _Form, code: str) -> _Form:
     def write(out: list[bytes], values: tuple[int, ...]) -> None:
         try:
             out.append(struct.pack(f">I{len(values)}{code}", len(values), *values))
-        except (struct.error, TypeError):
+        except struct.error, TypeError:
             plain_form.write(out, values)  # raises an error that names the value
 
     def read(reader: _Reader) -> tuple[int, ...]:
@@ -530,7 +526,7 @@ def encode(value: Any, prefix: bytes = b"") -> bytes:
     return b"".join(out)
 
 
-def decode(cls: type[T], data: bytes, start: int = 0) -> T:
+def decode[T](cls: type[T], data: bytes, start: int = 0) -> T:
     """Decode ``data``, from the offset ``start`` on, to an instance of ``cls``.
 
     Raises:

@@ -17,8 +17,6 @@ The boxes are Diffie-Hellman encryption whose randomness is derived from the mes
 Chunks are encrypted with AES-256 in counter mode (NIST SP 800-38A).
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -4,13 +4,11 @@ The genesis is hashed into the chain id, so nodes that begin with different para
 construction. Only a certified block can change validators or params later (``configuration.py``).
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from collections.abc import Collection, Sequence
 from math import prod
-from typing import Literal, Protocol, TypeVar
+from typing import Literal, Protocol
 
 from flobc.errors import RemoteProtocolError, UsageError
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric, validate_metric
@@ -107,10 +105,7 @@ class _Tensor(Protocol):
     def kind(self) -> TensorKind: ...
 
 
-Tensor = TypeVar("Tensor", bound=_Tensor)
-
-
-def place_tensors(tensors: Sequence[Tensor]) -> tuple[tuple[Tensor, int, int], ...]:
+def place_tensors[Tensor: _Tensor](tensors: Sequence[Tensor]) -> tuple[tuple[Tensor, int, int], ...]:
     """Return the position of each tensor in the flat vector, as (tensor, start, stop).
 
     Trained tensors come first, then running statistics, then variances. Tensors of one kind stay in order (AGG-1).

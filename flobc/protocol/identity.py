@@ -8,8 +8,6 @@ that are not in their canonical encoding. Secrets are agreed on with X25519 (RFC
 Curve25519. Thormarker (2021) proves that one key pair may be used for both.
 """
 
-from __future__ import annotations
-
 import hmac
 from functools import lru_cache
 

@@ -17,8 +17,6 @@ Losses travel as IEEE 754 binary32 and are read as exact integers, so all nodes 
 spec/JOINT.md has the rules. ADRs 44, 60 and 103 have the measurements behind the numbers.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import struct

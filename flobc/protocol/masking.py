@@ -11,8 +11,6 @@ This is the protocol of Bonawitz and others (CCS 2017, doi 10.1145/3133956.31339
 (IEEE S&P 2023, arXiv 2308.09883). spec/MASK.md lists the differences.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 import struct

@@ -8,8 +8,6 @@ The leaves of a payload's or a model's tree are not its chunks, but their BLAKE3
 RFC 6962 defines the tree in section 2.1, and RFC 9162 the verification of a proof in section 2.1.3.2.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from hashlib import sha256
 

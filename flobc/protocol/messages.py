@@ -4,14 +4,12 @@ Every signed message names its chain and its sender. Its last field is the sende
 the message is valid on one chain only and cannot be altered.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import functools
 import hashlib
 from collections.abc import Container
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.chain_metric import NO_METRIC
@@ -639,15 +637,13 @@ _TYPES: dict[int, type[Any]] = {
 }
 _CODES = {cls: code for code, cls in _TYPES.items()}
 
-M = TypeVar("M", bound=Signed)
-
 
 def signing_bytes(message: Signed) -> bytes:
     """Return the bytes that a message's signature covers: its type tag and all fields but the signature (WIRE-9)."""
     return tagged(type(message).__name__, message.covered)
 
 
-def sign(message: M, identity: Identity) -> M:
+def sign[M: Signed](message: M, identity: Identity) -> M:
     """Return a copy of ``message`` signed by ``identity``."""
     signature = identity.sign(signing_bytes(message))
     return dataclasses.replace(message, signature=signature)  # type: ignore[type-var]
@@ -728,7 +724,7 @@ def verify_signed_record(data: bytes) -> bool:
     return verify_signature(get_sender(data), signed_bytes, data[signature_start:])
 
 
-def read_signed(data: bytes, kind: type[M], chain: bytes, senders: Container[bytes]) -> M | None:
+def read_signed[M: Signed](data: bytes, kind: type[M], chain: bytes, senders: Container[bytes]) -> M | None:
     """Return the message in a record if it has this kind and chain, and one of these keys has signed it.
 
     For all other records, return None without decoding them (WIRE-17).

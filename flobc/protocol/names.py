@@ -9,8 +9,6 @@ without an invitation, because only that trainer has signed its name. No node ca
 name without one is in the genesis, or is signed by a quorum of validators or by the key of an invitation.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping
 

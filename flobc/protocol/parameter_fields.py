@@ -1,7 +1,5 @@
 """Parameters as dataclass fields. Each field declares the meaning and the range of its parameter."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import Field, dataclass, field, fields, is_dataclass

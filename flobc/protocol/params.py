@@ -6,8 +6,6 @@ To add a param, declare its field in one of these three modules and read it in t
 declared defaults are those of the preset ``default``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal

@@ -9,8 +9,6 @@ The protocol imports nothing. The program sets a loader for each rule whose code
 A function is requested when a result depends on it, so commands that only show a chain mostly need none.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any, NamedTuple

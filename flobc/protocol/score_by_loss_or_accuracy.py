@@ -1,7 +1,5 @@
 """Compute a validator's score of an update, by comparing the model without and with the update (ROUND-6)."""
 
-from __future__ import annotations
-
 from math import isqrt
 
 from flobc.protocol.genesis import SCORE_ONE, Genesis

@@ -6,8 +6,6 @@ arithmetic on them is libsodium's, whose time does not depend on the values.
 The scheme is Shamir's ("How to share a secret", Communications of the ACM 22, 1979).
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 from collections.abc import Mapping, Sequence
@@ -54,7 +52,7 @@ def combine_shares(shares: Mapping[int, bytes]) -> bytes:
     factors = _compute_factors(tuple(shares))
     # A dishonest dealer's share can be any 32 bytes, and all nodes must get the same result from it.
     reduced = (reduce_bytes(share + bytes(SCALAR_BYTES)) for share in shares.values())
-    return functools.reduce(add, map(multiply, factors, reduced))
+    return functools.reduce(add, map(multiply, factors, reduced, strict=True))
 
 
 @functools.lru_cache(maxsize=64)  # all secrets of a round usually have the same holders

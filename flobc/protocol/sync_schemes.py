@@ -17,8 +17,6 @@ duration while it runs.
 spec/SYNC.md has the rules. The schemes are those of the FLoBC paper (arXiv 2112.11873).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property

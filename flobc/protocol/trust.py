@@ -10,8 +10,6 @@ are rounded down, and the missing units go to the shares with the largest remain
 The rules are TRUST-4 to TRUST-9 in spec/TRUST.md, and AGG-W1 to AGG-W11 in spec/WEIGHTS.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from math import isqrt

@@ -8,8 +8,6 @@ and returns with evidence of use. How much a trainer brings is a separate questi
 The rules are in spec/TRUST.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from numbers import Real

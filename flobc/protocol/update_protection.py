@@ -10,8 +10,6 @@ Callers ask ``get_protection`` for the fact that they need. A masked chain also 
 ``validate_protection`` lists the params that masks require, and ``preparation/presets.py`` makes them the defaults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

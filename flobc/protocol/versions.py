@@ -3,8 +3,6 @@
 A release reads only the chains, models and studies of its own protocol version. For older ones, it names their release.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

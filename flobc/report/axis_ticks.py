@@ -1,7 +1,5 @@
 """Choose the numbers at which an axis has its ticks."""
 
-from __future__ import annotations
-
 import math
 
 _TOLERANCE = 1e-9

@@ -1,7 +1,5 @@
 """Write a report about one chain: a page with pictures, and the same data as CSV and JSON."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections import Counter

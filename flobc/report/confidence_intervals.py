@@ -1,7 +1,5 @@
 """Means over seeds or repetitions, with their confidence intervals."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ The page follows the browser's light or dark colours. So do the pictures: they a
 text and background use the page's colours.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from html import escape

@@ -3,8 +3,6 @@
 The same data always give the same bytes.
 """
 
-from __future__ import annotations
-
 import io
 import itertools
 import math

@@ -1,7 +1,5 @@
 """How many bytes a trainer sends and receives in one round."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from flobc.learning.task_api.model_spec import build_step_coding, count_encoded_bytes

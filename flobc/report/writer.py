@@ -1,7 +1,5 @@
 """Write the files of a report: its data as CSV and JSON, and its pages."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Metrics that every service derives from the chain's log."""
 
-from __future__ import annotations
-
 import itertools
 import logging
 import time

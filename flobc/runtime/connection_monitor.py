@@ -1,7 +1,5 @@
 """Watches a service's connections for what will stop or slow it: expiring certificates, quotas and faulty peers."""
 
-from __future__ import annotations
-
 import logging
 import math
 import time

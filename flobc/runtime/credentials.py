@@ -1,7 +1,5 @@
 """How a service authenticates to Kafka, Redis and other services: users, passwords and TLS files."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import replace

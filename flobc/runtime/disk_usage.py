@@ -9,8 +9,6 @@ So nothing is predicted before the store has grown that much. A store that delet
 reached its bound; if its limit is at least twice this bound, it never looks as if it would fill up.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import logging

@@ -5,8 +5,6 @@ to the loop. Only the loop changes the service's state, so the state needs no lo
 what the node has to do next; workers do everything that blocks. An error that a retry cannot fix stops the loop.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import threading
@@ -14,7 +12,6 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, ensure_topic
 from flobc.adapters.prometheus import Metrics
@@ -27,8 +24,6 @@ from flobc.ports.topics import Topic, get_topic_names
 from flobc.protocol.genesis import Genesis
 from flobc.runtime.connection_monitor import ConnectionMonitor
 from flobc.runtime.watchdog import Watchdog
-
-T = TypeVar("T")
 
 UPDATE_PARTITIONS = 8
 WATCH_MS = 5_000
@@ -171,7 +166,7 @@ class EventLoop:
                 return True
         return False
 
-    def wait_for_result(self, what: str, attempt: Callable[[], T]) -> T | None:
+    def wait_for_result[T](self, what: str, attempt: Callable[[], T]) -> T | None:
         """Retry like ``wait_for``, and return the result of ``attempt``, or None if the loop was stopped."""
         results: list[T] = []
         has_succeeded = self.wait_for(what, lambda: results.append(attempt()))

@@ -7,8 +7,6 @@ Records do not say which Kafka user wrote them, and any client can copy a signed
 forged one. So the messages state only what the bytes prove, and leave it to Kafka's metrics to find the user.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter, defaultdict
 from collections.abc import Callable

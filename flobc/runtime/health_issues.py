@@ -1,7 +1,5 @@
 """Report why nodes do not take part in the chain: in the log, in a metric and in a file."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from pathlib import Path

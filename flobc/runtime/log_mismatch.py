@@ -3,8 +3,6 @@
 The service starts again at once, so the report is kept in a file, from which the next start sets the metric.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from pathlib import Path

@@ -9,8 +9,6 @@ If Kafka has lost the log, the node reads the new one from its first record. Val
 from which every node continues (CHAIN-21).
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 from collections import deque

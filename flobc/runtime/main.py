@@ -1,7 +1,5 @@
 """The main function of every service: help, settings, signals and exit codes."""
 
-from __future__ import annotations
-
 import logging
 import os
 import queue
@@ -13,7 +11,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from pydantic.fields import FieldInfo
 
@@ -32,8 +29,6 @@ from flobc.runtime.service_logs import logging_output, set_up_logging
 from flobc.runtime.settings import FILE_OPTION, FILE_VARIABLE, ProgramSettings, ServiceSettings, load_settings
 from flobc.version import __version__
 
-S = TypeVar("S", bound=ProgramSettings)
-
 EXIT_USAGE = 2
 EXIT_STOPPED = 4
 DRAIN_S = 10.0
@@ -42,7 +37,7 @@ DRAIN_S = 10.0
 logger = logging.getLogger("flobc")
 
 
-def run_service(
+def run_service[S: ProgramSettings](
     program: str,
     description: str,
     kind: type[S],

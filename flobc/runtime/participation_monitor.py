@@ -1,7 +1,5 @@
 """Detect trainers that do not take part in the chain, and find the cause."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Mapping, Sequence

@@ -3,8 +3,6 @@
 A service that finds the file at its start has failed before, whereas scaling and upgrades leave none.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -27,7 +25,7 @@ def find_run_file(directory: Path) -> RunFile | None:
     try:
         metrics, restarts = (directory / _NAME).read_text().split()
         return RunFile(metrics, int(restarts))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

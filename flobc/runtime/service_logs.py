@@ -1,7 +1,5 @@
 """The log of a service: JSON lines, in a file of bounded size, with all that a task prints."""
 
-from __future__ import annotations
-
 import fcntl
 import io
 import json

@@ -1,12 +1,10 @@
 """The settings of services: variables ``FLOBC_...`` from the environment or a file, read once at the start."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections.abc import Collection
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from pydantic import BaseModel, Field, Json, ValidationError
 from pydantic_settings import BaseSettings, SettingsConfigDict
@@ -52,7 +50,6 @@ def validate_settings_file(path: Path, known: Collection[str]) -> None:
             raise UsageError(f"Line {number} of {path} sets {match[1]}, which is not a setting of any service{near}")
 
 
-S = TypeVar("S", bound=BaseSettings)
 _FROM_ENVIRONMENT = SettingsConfigDict(env_prefix="FLOBC_", frozen=True, extra="ignore")
 
 
@@ -313,7 +310,7 @@ def find_validator_addresses(text: str) -> Addresses:
     def read() -> list[str]:
         try:
             return path.read_text().replace(",", " ").split()
-        except (OSError, UnicodeDecodeError):
+        except OSError, UnicodeDecodeError:
             return []  # clients keep the last addresses
 
     if not read():
@@ -321,7 +318,7 @@ def find_validator_addresses(text: str) -> Addresses:
     return read
 
 
-def load_settings(kind: type[S], file: Path | None = None) -> S:
+def load_settings[S: BaseSettings](kind: type[S], file: Path | None = None) -> S:
     """Read a service's settings from the environment and from a file. The environment has priority.
 
     Args:
@@ -341,7 +338,7 @@ def load_settings(kind: type[S], file: Path | None = None) -> S:
     return read_settings(kind, _env_file=file)
 
 
-def read_settings(kind: type[S], **values: Any) -> S:
+def read_settings[S: BaseSettings](kind: type[S], **values: Any) -> S:
     """Return validated settings from the environment and from ``values``, which have priority.
 
     Raises:

@@ -4,8 +4,6 @@ A quorum of validators can carry out any plan, and can certify blocks beyond the
 on the chain to protect its data. It compares the chain's state with the consents each time before it starts work.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -19,8 +19,6 @@ Other nodes learn a span's trace from headers of the records in Kafka. These hea
 a child of the span during which it is made.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections import OrderedDict

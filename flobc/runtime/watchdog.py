@@ -4,8 +4,6 @@ Progress means that a thread comes back from what it does, with or without a res
 cannot reach Kafka both do. So a service is not restarted while its chain waits or a server is down.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Tie a study's proof to a chain. Every service and command that is given a proof checks it with ``read_study``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from flobc.chain.annotations import Annotations, SiteNodes, StudySummary

@@ -1,22 +1,18 @@
 """The JSON form of cards, federation files, proofs and a site's state, and the checks that their fields share."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 from pydantic import ConfigDict, TypeAdapter, ValidationError
 
 from flobc.errors import DataError, LocalProtocolError, UsageError, VersionError
 from flobc.protocol.encoding import encode
 from flobc.protocol.versions import describe_format, omit_format, read_format
-
-T = TypeVar("T")
 
 _NAME = re.compile(r"[a-z]([a-z0-9-]{0,30}[a-z0-9])?")
 """Names become parts of paths and of names in Kubernetes. Without other alphabets, none can imitate another."""
@@ -76,7 +72,7 @@ def encode_document(value: Any) -> bytes:
     return json.dumps(start | asdict(value), indent=2, default=bytes.hex).encode() + b"\n"
 
 
-def decode_document(cls: type[T], data: bytes, source: str) -> T:
+def decode_document[T](cls: type[T], data: bytes, source: str) -> T:
     """Return the dataclass in a JSON file. Its form is checked, but not its signatures.
 
     Args:

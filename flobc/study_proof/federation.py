@@ -4,8 +4,6 @@ The federation's id is the digest of its first version, which the members compar
 before it, and more than two thirds of that one's members sign it. So the id alone proves every version.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace

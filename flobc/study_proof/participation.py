@@ -1,7 +1,5 @@
 """Say who took part in a study and what it delivers. Commands, reports, cards and the explorer share these words."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from flobc.analysis.delivered_model import choose_height

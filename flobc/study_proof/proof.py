@@ -4,8 +4,6 @@ Sites, the board and auditors all call ``read_start``. The genesis that it retur
 salt. The Start holds the consents, and each of them names the proposal. So any other byte gives another chain id.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import ClassVar

@@ -1,7 +1,5 @@
 """Check that a proposal says all that would run, without running any of it (STUDY-4)."""
 
-from __future__ import annotations
-
 import io
 import json
 import re
@@ -246,7 +244,7 @@ def _is_utf8(source: bytes) -> bool:
     try:
         source.decode()
         return tokenize.detect_encoding(io.BytesIO(source).readline)[0] in ("utf-8", "utf-8-sig")
-    except (UnicodeDecodeError, SyntaxError):
+    except UnicodeDecodeError, SyntaxError:
         return False
 
 

@@ -1,7 +1,5 @@
 """Signed reports, statuses and stops as readable files, in the folder of a study or of its model (STUDY-25)."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import fields

@@ -1,13 +1,11 @@
 """The records of the board, which site keys sign (STUDY-3)."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Literal, TypeVar
+from typing import Literal
 
 from flobc.errors import DataError, RemoteProtocolError
 from flobc.protocol.encoding import U16, U32, U64, Digest, Key, Signable, Signature, decode, encode, find_end, tagged
@@ -254,7 +252,6 @@ class Heartbeat:
 
 
 RecordBody = Proposal | Consent | Start | Status | Stop | Report | Change | Heartbeat
-Body = TypeVar("Body", bound=RecordBody)
 
 
 def format_figures(data: object) -> str:
@@ -347,7 +344,7 @@ def find_other_version(record: BoardRecord) -> OtherVersion | None:
     return OtherVersion(head.name, version, record.site, head.dataset, head.sites)
 
 
-def decode_body(cls: type[Body], record: BoardRecord) -> Body:
+def decode_body[Body: RecordBody](cls: type[Body], record: BoardRecord) -> Body:
     """Return a record's body.
 
     Raises:

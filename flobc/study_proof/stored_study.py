@@ -1,7 +1,5 @@
 """Find the study of a stored chain, and check that its blocks stay within what the sites consented to."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

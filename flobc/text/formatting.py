@@ -1,7 +1,5 @@
 """Format tables as Markdown or CSV, and numbers with their nouns."""
 
-from __future__ import annotations
-
 import csv
 import io
 import re

@@ -6,8 +6,6 @@ A stored chain pins the rules of its protocol version, so this script replaces n
 Training is not exact across processors, so a chain that is made again has another head. Its rules are the same.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """The cluster that all tests of this folder share; without one each is skipped with the same line."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """A release with three bundled brokers, under its network policies."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

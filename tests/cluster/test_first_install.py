@@ -4,8 +4,6 @@
 run in their order.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

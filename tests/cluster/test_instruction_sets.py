@@ -1,7 +1,5 @@
 """The Jobs that create a chain run on another kind of processor than its nodes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.cluster.cluster import Cluster

@@ -1,7 +1,5 @@
 """``flobc ops load-test`` against a release: up and down on its one chain, and all as before in the end."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

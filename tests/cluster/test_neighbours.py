@@ -1,7 +1,5 @@
 """Releases beside each other: in one namespace and in two, and each of both Helms."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from pathlib import Path

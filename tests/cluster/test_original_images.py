@@ -1,7 +1,5 @@
 """The table of images agrees with the real images, or with their stand-ins where no registry can be reached."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 The fixture runs the three commands of docs/operate/task-image.md, and prints how long each takes.
 """
 
-from __future__ import annotations
-
 import csv
 import hashlib
 import json

@@ -5,8 +5,6 @@ order of Argo CD. Kafka and Redis run outside the cluster, restricted like manag
 release, and run in their order.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

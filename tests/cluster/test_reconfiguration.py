@@ -3,8 +3,6 @@
 What a step costs is printed, not asserted: a busy machine is not a failing test.
 """
 
-from __future__ import annotations
-
 import base64
 import itertools
 import json
@@ -255,7 +253,7 @@ def wait_for_chain(release: Release, chain: bytes, trainers: set[bytes]) -> None
         try:
             head = read_head(release)
             return head.chain == chain and release.list_trainers(head.height) == trainers
-        except (TransientError, RuntimeError):  # an old ledger is stopping
+        except TransientError, RuntimeError:  # an old ledger is stopping
             return False
 
     release.wait_until("a block with all trainers", has_all_trainers)

@@ -3,8 +3,6 @@
 What a step costs is printed (``make e2e-cluster`` shows it), not asserted: a busy machine is not a failing test.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from pathlib import Path

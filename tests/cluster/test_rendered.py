@@ -1,7 +1,5 @@
 """``helm template | kubectl apply``, which ignores hooks, with one ratio after another."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A release under an assigned user id, with a quota and default-deny policies, operated only with ``--release``."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

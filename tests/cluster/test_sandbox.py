@@ -1,7 +1,5 @@
 """The files of k8s/sandbox show what they say, and an install trains as ``flobc run`` does."""
 
-from __future__ import annotations
-
 import json
 import statistics
 import subprocess

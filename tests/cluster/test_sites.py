@@ -4,8 +4,6 @@ The namespace has a quota and default-deny policies. Commands have only the righ
 Each site's claim holds a second data set beside the first.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """The commands at the top of skaffold.yaml, with the real skaffold in a copy of the repository."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Every implementation of a port passes the port's suite; here are the implementations."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What adapters count of gRPC, Redis and Kafka, on real ones."""
 
-from __future__ import annotations
-
 import os
 import uuid
 from collections.abc import Iterator

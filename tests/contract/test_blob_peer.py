@@ -1,7 +1,5 @@
 """What a validator holds by digest, over gRPC."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """BlockStore: blocks by height, appended by compare-and-set on the head."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

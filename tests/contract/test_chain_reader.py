@@ -1,7 +1,5 @@
 """What every ``ChainReader`` promises, on the same chain in each kind of storage."""
 
-from __future__ import annotations
-
 import itertools
 import shutil
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """What a crash leaves in a run's files, and who may write them."""
 
-from __future__ import annotations
-
 import os
 import resource
 import signal

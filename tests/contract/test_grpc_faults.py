@@ -1,7 +1,5 @@
 """How gRPC clients handle servers that die, hang, lie or fall behind."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

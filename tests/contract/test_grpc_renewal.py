@@ -1,7 +1,5 @@
 """Certificates that are renewed while services run: in place, or behind a link, as a Secret is mounted."""
 
-from __future__ import annotations
-
 import shutil
 import ssl
 from collections.abc import Callable, Iterator

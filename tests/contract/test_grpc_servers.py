@@ -1,7 +1,5 @@
 """What any gRPC client sees of our servers: statuses, limits, health, reflection, TLS."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

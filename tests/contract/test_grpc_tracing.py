@@ -1,7 +1,5 @@
 """Which trace a call belongs to goes from client to server, and no metadata harms one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import grpc

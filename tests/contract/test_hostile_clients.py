@@ -1,7 +1,5 @@
 """CHAIN-59: no client can take the calls, the memory or the threads that another one needs."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """CHAIN-58: beside an honest server, no other one holds a client back. All timeouts but the short ones never end."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """LedgerPeer: what a ledger replica holds, in process and over gRPC."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A chain as its ledgers tell it: every block wherever a reader begins, and several asked for at once."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 

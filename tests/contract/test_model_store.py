@@ -1,7 +1,5 @@
 """ModelStore: float32 vectors by digest."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Trainers get the newest model from ledgers over gRPC: by steps or as a whole, and never a wrong one."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Object stores: a folder and a bucket behave the same."""
 
-from __future__ import annotations
-
 import io
 import os
 from pathlib import Path

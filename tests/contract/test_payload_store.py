@@ -1,7 +1,5 @@
 """PayloadStore: whole payloads by the update's id."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

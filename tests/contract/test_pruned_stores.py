@@ -1,7 +1,5 @@
 """What a ledger's stores have beside those of a run: the oldest blocks can be deleted, and there are checkpoints."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

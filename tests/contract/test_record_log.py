@@ -1,7 +1,5 @@
 """RecordLog: append-only, in order, and read while it grows."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

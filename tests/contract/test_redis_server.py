@@ -1,7 +1,5 @@
 """A Redis server that is killed, wiped, down, stopped or set up wrongly, and the one that is started here."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

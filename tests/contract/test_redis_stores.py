@@ -1,7 +1,5 @@
 """What only stores on a shared server can meet: other writers, crashed writers and damaged keys."""
 
-from __future__ import annotations
-
 import dataclasses
 import signal
 import subprocess

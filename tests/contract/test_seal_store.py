@@ -1,7 +1,5 @@
 """SealStore: each validator's last seal (ROUND-15)."""
 
-from __future__ import annotations
-
 import pytest
 
 from flobc.errors import LocalProtocolError

@@ -1,7 +1,5 @@
 """Spans go to a collector, to a file, or nowhere. A failure to export them is reported."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

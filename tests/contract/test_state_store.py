@@ -1,7 +1,5 @@
 """StateStore: encoded core states by the digest that a header commits to."""
 
-from __future__ import annotations
-
 import pytest
 
 from flobc.errors import DataError

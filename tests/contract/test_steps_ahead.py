@@ -1,7 +1,5 @@
 """CHAIN-65: states come with their blocks and steps before them, and no liar gains anything by that."""
 
-from __future__ import annotations
-
 import queue
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Topic: byte records in partitions, which many writers append to and all readers see in the same order."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Mistakes that a person makes with a run: reported in one sentence, before anything is built on them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """From a table to predictions without code, and from an empty folder to a task with a test that passes."""
 
-from __future__ import annotations
-
 import csv
 import json
 import os

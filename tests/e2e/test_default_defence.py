@@ -1,7 +1,5 @@
 """The default rules in small runs: against attackers that know them, and beside FedAvg if all members are honest."""
 
-from __future__ import annotations
-
 import statistics
 from typing import Any
 

@@ -4,8 +4,6 @@ The loops are in float64, and share no code with FLoBC. Every step uses a whole 
 trainers take part in a round is an input of each paper's algorithm, and comes from the chain.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import re

@@ -3,8 +3,6 @@
 Simulating a simulation includes verifying its chain.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 from itertools import pairwise

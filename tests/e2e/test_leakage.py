@@ -1,7 +1,5 @@
 """What each party of a chain finds out about private data, from what it really holds (PRIV-1)."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

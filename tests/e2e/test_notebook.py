@@ -1,7 +1,5 @@
 """The notebook's code runs, and shows what its text says."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

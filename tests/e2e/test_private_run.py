@@ -1,7 +1,5 @@
 """A whole run with differential privacy (PRIV-12, PRIV-17)."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from contextlib import closing

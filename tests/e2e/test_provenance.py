@@ -1,7 +1,5 @@
 """Exported models in the formats of other tools, checked by these tools."""
 
-from __future__ import annotations
-
 import base64
 import json
 import subprocess

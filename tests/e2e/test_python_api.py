@@ -1,7 +1,5 @@
 """``from flobc import run``, as a data scientist calls it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

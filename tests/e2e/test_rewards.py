@@ -1,7 +1,5 @@
 """The contribution statement in whole runs: only work earns, and sabotage is charged."""
 
-from __future__ import annotations
-
 import math
 import shutil
 import statistics

@@ -1,7 +1,5 @@
 """Absent trainers, silent validators, and rounds in which all trainers attack."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from typing import Any

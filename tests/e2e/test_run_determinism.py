@@ -1,7 +1,5 @@
 """One seed makes one chain, whatever the process is started with."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import os

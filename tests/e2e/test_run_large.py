@@ -1,7 +1,5 @@
 """A model of eleven million parameters goes through a whole round."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """Every rule with every codec and scheme makes a chain that anyone can recompute; what a round costs in bytes."""
 
-from __future__ import annotations
-
 import functools
 
 import pytest

@@ -1,7 +1,5 @@
 """Numbers as people's data have them: the chain's model holds whatever training reaches (AGG-1, AGG-5)."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 from sklearn.datasets import load_diabetes

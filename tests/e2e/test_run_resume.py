@@ -1,7 +1,5 @@
 """A run that is killed at any write resumes where it was: nothing is lost, nothing signed twice."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress

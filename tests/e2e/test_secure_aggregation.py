@@ -1,7 +1,5 @@
 """Runs and simulations with secure aggregation, beside the same chains with readable updates (spec/MASK.md)."""
 
-from __future__ import annotations
-
 import json
 import zipfile
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Whole chains with the codec ``sparse``, and with only some trainers in each round."""
 
-from __future__ import annotations
-
 import dataclasses
 from contextlib import closing
 from pathlib import Path

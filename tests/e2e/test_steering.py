@@ -1,7 +1,5 @@
 """A run can be steered, names its best model, and does what is asked or refuses it."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from dataclasses import replace

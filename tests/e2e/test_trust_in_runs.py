@@ -1,7 +1,5 @@
 """Who keeps weight in whole runs: honest trainers do, also after convergence, and attackers do not."""
 
-from __future__ import annotations
-
 import statistics
 from typing import Any
 

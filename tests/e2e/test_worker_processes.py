@@ -1,7 +1,5 @@
 """Models trained and scored in other processes: the same bits, the task's own errors, and no leaked process."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

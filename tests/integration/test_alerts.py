@@ -4,8 +4,6 @@ The rules are the chart's, with times a thirtieth as long. What is not caused he
 compares the causes with the rules. ``test_dashboards.py`` has the short form.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """What ``helm test`` runs, against a real Kafka and Redis."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Every dashboard panel has data: real services, a real Prometheus, each query with its variables filled in."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

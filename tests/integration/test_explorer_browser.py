@@ -1,7 +1,5 @@
 """The explorer of a running system, in a real browser."""
 
-from __future__ import annotations
-
 import csv
 import dataclasses
 import functools

@@ -1,7 +1,5 @@
 """The explorer of a run with joint scoring: its notices, its contribution page, and what the browser verifies."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The browser's check of signatures: as strict as the library that validators use, and a certificate is a quorum's."""
 
-from __future__ import annotations
-
 import dataclasses
 import hashlib
 import random

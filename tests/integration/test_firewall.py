@@ -3,8 +3,6 @@
 The proxy is Tinyproxy. Behind the port, HAProxy runs with docs/operate/security/haproxy.cfg.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """A full store stops only the work that needs it. The work resumes when there is space, and nothing is lost."""
 
-from __future__ import annotations
-
 import os
 import re
 import urllib.request

@@ -1,7 +1,5 @@
 """A chain that strangers join and whose store is lost, on real servers."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

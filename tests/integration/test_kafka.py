@@ -1,7 +1,5 @@
 """Kafka that dies, hangs, was never there or is not set up as it should be."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A topic that changes under its readers, writers whose clocks are wrong, and records that Kafka does not take."""
 
-from __future__ import annotations
-
 import threading
 import time
 import uuid

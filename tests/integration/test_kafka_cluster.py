@@ -1,7 +1,5 @@
 """Three brokers: topics get three copies, a broker may go, and the doctor says what is left."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path

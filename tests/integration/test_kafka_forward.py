@@ -1,7 +1,5 @@
 """The load test reads a release's own Kafka through port forwarding, although its broker's name does not resolve."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

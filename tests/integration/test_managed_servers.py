@@ -4,8 +4,6 @@ These tests need a broker of their own. CI runs their short forms: ``test_kafka.
 ``test_topic_settings.py`` and ``test_kafka_tokens.py``.
 """
 
-from __future__ import annotations
-
 import shutil
 import threading
 import uuid

@@ -1,7 +1,5 @@
 """One chain on an emulated Arm, on the stand-in for a GPU, and with the lowest versions of libraries (ADR 117)."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

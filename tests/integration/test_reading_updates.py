@@ -1,7 +1,5 @@
 """Who can read the updates of a whole system: its directory, an auditor with a quorum's approval, then nobody."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Ledgers follow a failover of Redis by its Sentinels, and write again what the new master has missed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, suppress
 from dataclasses import dataclass, replace

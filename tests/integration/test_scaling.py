@@ -1,7 +1,5 @@
 """Scaling a whole system on real servers, and load tests of such systems: measured, interrupted, resumed."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

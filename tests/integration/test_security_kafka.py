@@ -1,7 +1,5 @@
 """Kafka with users and rights: each role may do what the sample script lets it do, and is refused all else at once."""
 
-from __future__ import annotations
-
 import dataclasses
 import subprocess
 from collections.abc import Callable, Iterator

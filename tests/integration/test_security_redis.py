@@ -1,7 +1,5 @@
 """Redis with TLS and users: a ledger does its whole work with the sample rights, and other users are refused."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path

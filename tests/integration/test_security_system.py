@@ -1,7 +1,5 @@
 """A whole chain over Kafka, Redis and gRPC that authenticate every client, with only the sample rights."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Transfers arrive over a link on which they need far longer than any timeout, also if the link is cut."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Every byte of a running system that strangers can get: none of the trainers' data, updates or secrets is in it."""
 
-from __future__ import annotations
-
 import base64
 import re
 from collections import deque

@@ -3,8 +3,6 @@
 Each test leaves the system running. What a fault costs is printed (``pytest -s -k system``), not asserted.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import time

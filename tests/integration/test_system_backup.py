@@ -1,7 +1,5 @@
 """A system whose machine is lost continues from its backup, and its archive and the live rest are one chain."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``flobc ops continue-chain`` replaces a running system by a new chain that trains on."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Trainers and validators read a dataset through the workers of its DataLoader."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

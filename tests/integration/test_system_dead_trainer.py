@@ -1,7 +1,5 @@
 """A trainer killed in the middle of a round: how long the others wait for it, by the blocks; the times are printed."""
 
-from __future__ import annotations
-
 import itertools
 import statistics
 import time

@@ -1,7 +1,5 @@
 """Updates while processes are killed at random: each accepted one is in exactly one block, none vanishes."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import time

@@ -3,8 +3,6 @@
 What the ledgers delete on the way is archived before, and at the end archive and live chain verify as one.
 """
 
-from __future__ import annotations
-
 import csv
 import os
 import time

@@ -1,7 +1,5 @@
 """Large models in a whole system: its broker takes no record above a mebibyte, and its validators are killed."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import time

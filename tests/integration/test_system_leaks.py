@@ -1,7 +1,5 @@
 """Two hundred rounds: no service's memory or number of open files grows with the chain."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

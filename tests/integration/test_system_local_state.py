@@ -1,7 +1,5 @@
 """A trainer service keeps its local state, which holds a task's local layers or a Flower client's ``context.state``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The tutorial's attack and rule run from a folder outside the repository: in a run, an experiment and a system."""
 
-from __future__ import annotations
-
 import csv
 import re
 import shlex

@@ -1,7 +1,5 @@
 """A system on real servers whose validators, trainers and params change while it trains, and whose Kafka is lost."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Ten rounds on real servers under each scheme: one head at all nodes, verified, exported and replayed."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The faults of ``test_system.py`` again and again, in an order drawn from a seed: ``make soak``."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Iterator

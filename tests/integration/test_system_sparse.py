@@ -1,7 +1,5 @@
 """A whole system with sparse updates and steps, in which each round draws two of three trainers."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """A chain on the chart's three brokers continues while any one of them is down, and after all have lost their data."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Iterator

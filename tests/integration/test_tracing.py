@@ -1,7 +1,5 @@
 """One update's trace through every process of a whole system, and what strangers' headers do to it: nothing."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

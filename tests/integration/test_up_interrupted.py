@@ -1,7 +1,5 @@
 """``flobc up`` stopped by Ctrl-C while its servers start: ``down`` finds what was started, and ``up`` continues."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The codecs ``sign`` and ``sparse`` and steps, beside a slow reference that follows the words of spec/AGG.md."""
 
-from __future__ import annotations
-
 import math
 import struct
 import tracemalloc
@@ -82,7 +80,7 @@ def encode_signs(values: list[float]) -> tuple[bytes, list[float]]:
         is_high = [True] * len(values)
 
     magnitudes = [read_level(high if flag else low) for flag in is_high]
-    decoded = list(map(math.copysign, magnitudes, values))
+    decoded = list(map(math.copysign, magnitudes, values, strict=True))
     data = struct.pack("<HH", low, high)
     for flags in (is_high, [value < 0 for value in decoded]):
         data += sum(flag << at for at, flag in enumerate(flags)).to_bytes(math.ceil(len(values) / 8), "little")

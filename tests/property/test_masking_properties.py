@@ -5,8 +5,6 @@ restart without their disks. Afterwards, linear algebra finds every combination 
 colluders can remove. MASK-2, MASK-5, MASK-6, MASK-8, MASK-9, MASK-10, MASK-11, MASK-13.
 """
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from dataclasses import replace

@@ -5,8 +5,6 @@ without a memory of its seals, so it equivocates wherever logs differ ("Twins", 
 different plans on different logs.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from dataclasses import replace

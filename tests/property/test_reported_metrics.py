@@ -152,11 +152,11 @@ def test_flags(loss, last, width, seed, count):
         ),
         (
             ["dice", "f1" if width == 1 else "f1_macro", partial(tm.functional.f1_score, **kind)],
-            lambda z: np.mean(list(map(dice, y.T, z.T > 0))),
+            lambda z: np.mean(list(map(dice, y.T, z.T > 0, strict=True))),
         ),
         (
             ["roc_auc", sk.roc_auc_score, tm.AUROC(**kind), monai.metrics.ROCAUCMetric()],
-            lambda z: np.mean(list(map(auc, y.T, z.T))),
+            lambda z: np.mean(list(map(auc, y.T, z.T, strict=True))),
         ),
         ([lambda y_true, y_score: np.abs(y_true - y_score).mean()], lambda z: np.abs(y - expit(z)).mean()),
     ]

@@ -1,7 +1,5 @@
 """Payloads on the updates topic: whatever lies between their records, they come out whole, once, and alone."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ replaced: a measurement is a function of what it measures, so a test can tell if
 Nothing happens between two calls, and time passes only in ``Network.run``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """The rules of spec/AGG.md once more, one coordinate at a time in Python's integers and fractions: slow and obvious."""
 
-from __future__ import annotations
-
 from fractions import Fraction
 from math import frexp, isqrt
 from struct import pack, unpack

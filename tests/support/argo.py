@@ -4,8 +4,6 @@ It follows Argo CD 3.6: ``gitops-engine/pkg/sync`` (``sync_tasks.go``, ``sync_ph
 and ``controller/state.go`` for objects that no manifest contains.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """A real Kafka for tests: one for all of a run's processes, started by the first that needs it, stopped by the last."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """An authority of one's own and certificates of it, with the openssl program."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

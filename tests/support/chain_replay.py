@@ -1,7 +1,5 @@
 """Replays a chain with the parts of an embedded run: its follower, its engine, its ledger, and no service."""
 
-from __future__ import annotations
-
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryLog, MemoryModels, MemoryPayloads
 from flobc.chain.readers import ChainReader
 from flobc.learning.tasks import get_task

@@ -1,7 +1,5 @@
 """The chart, rendered: by the real Helm of a wheel, without a cluster."""
 
-from __future__ import annotations
-
 import functools
 import json
 import os

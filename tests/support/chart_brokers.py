@@ -1,7 +1,5 @@
 """The chart's brokers without Kubernetes: real Kafka processes that run the chart's start script and settings."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

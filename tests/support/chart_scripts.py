@@ -1,7 +1,5 @@
 """What the chart's pods run beside the services, run here, against as much of Kubernetes' API as they ask for."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

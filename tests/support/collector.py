@@ -1,7 +1,5 @@
 """A collector of spans on this machine, as OpenTelemetry's protocol has it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager

@@ -8,8 +8,6 @@ Between two samples, that process also times a fixed piece of work. The budget s
 *calibration*, which is slow whenever the machine is.
 """
 
-from __future__ import annotations
-
 import marshal
 import os
 import statistics

@@ -1,7 +1,5 @@
 """Stores that stop working at a chosen write, as a process does that is killed there."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The committed Grafana dashboards, panel by panel."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

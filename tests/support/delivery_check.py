@@ -1,7 +1,5 @@
 """What became of every update of a system: read from both topics, all blocks and the trainers' logs."""
 
-from __future__ import annotations
-
 import enum
 from bisect import bisect_right
 from collections import Counter, defaultdict

@@ -4,8 +4,6 @@ Validators and trainers go by their index in ascending order of keys. Every meth
 signs, appends and applies one record, and raises what the chain raises; ``log`` keeps the valid ones.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager

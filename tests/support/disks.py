@@ -1,7 +1,5 @@
 """A disk that is really full, under one directory of a running process."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The numpy task, where training fails or kills its process: an experiment must bear both."""
 
-from __future__ import annotations
-
 import os
 
 from examples.numpy_task import SoftmaxRegression

@@ -1,7 +1,5 @@
 """Whole embedded runs on stores that a test can look into, and a reader of what they leave."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A reader of a chain of which nothing is stored, for tests that override only what they need."""
 
-from __future__ import annotations
-
 from flobc.chain.readers import ChainReader
 
 

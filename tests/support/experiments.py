@@ -1,7 +1,5 @@
 """Tiny experiments whose task is plain numpy, and made-up records of trials."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A made chain that a real ledger serves and a real explorer shows; a test makes it grow, lie and fail."""
 
-from __future__ import annotations
-
 import dataclasses
 import threading
 import time

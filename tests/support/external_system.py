@@ -1,7 +1,5 @@
 """The services of a chain on servers that a test runs itself, as an operator does in production."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace

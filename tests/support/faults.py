@@ -1,7 +1,5 @@
 """A whole system whose members can be cut off from its servers, at a moment that is certain."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Trainers and validators that do not do what they should, in runs that are real in all else."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Processes that exist and do nothing, as on a machine that hangs."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator
@@ -28,6 +26,6 @@ def _stands_still(pid: int) -> bool:
     tasks = Path(f"/proc/{pid}/task")
     try:
         states = [path.read_text().rpartition(")")[2].split()[0] for path in tasks.glob("*/stat")]
-    except (FileNotFoundError, ProcessLookupError):  # a thread has just ended
+    except FileNotFoundError, ProcessLookupError:  # a thread has just ended
         return False
     return not tasks.exists() or all(state == "T" for state in states)  # no /proc: what cannot be looked at is believed

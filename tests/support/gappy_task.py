@@ -1,7 +1,5 @@
 """The example's numpy task with one missing value in one place of the training data, and one in the validation data."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from examples.numpy_task import SoftmaxRegression

@@ -1,7 +1,5 @@
 """What a stranger with access to Kafka may write: anything but a good record."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A task whose updates come in many chunks, and whose scoring a test can hold where it is."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

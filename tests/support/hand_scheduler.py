@@ -1,16 +1,11 @@
 """A scheduler whose time a test moves by hand; work is done when its turn comes, on the test's thread."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import queue
 from collections.abc import Callable
-from typing import TypeVar
 
 from tests.support.waiting import PATIENCE_S
-
-T = TypeVar("T")
 
 
 class HandScheduler:
@@ -22,7 +17,7 @@ class HandScheduler:
         self._timers: list[tuple[int, int, Callable[[], None]]] = []
         self._ready: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
 
-    def submit(self, kind: str, work: Callable[[], T], duration_ms: int, done: Callable[[T], None]) -> None:
+    def submit[T](self, kind: str, work: Callable[[], T], duration_ms: int, done: Callable[[T], None]) -> None:
         self._ready.put(lambda: done(work()))
 
     def call_later(self, delay_ms: int, callback: Callable[[], None]) -> None:

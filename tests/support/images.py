@@ -1,7 +1,5 @@
 """The table of images that FLoBC uses and does not build. ``images.yaml`` explains its fields."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import yaml

@@ -35,9 +35,9 @@ redis:
 kafka:
   image: apache/kafka:4.4.0
   source: >-
-    github.com/apache/kafka, docker/jvm/Dockerfile, read at 120d52d and in the history of a 4.x image, not at the tag.
-    Its base is github.com/adoptium/containers, 21/jre/alpine/3.22/Dockerfile, which adds GNU's coreutils to Alpine.
-  distribution: Alpine 3.22
+    github.com/apache/kafka, docker/jvm/Dockerfile at 4.4.0.
+    Its base is github.com/adoptium/containers, 25/jre/alpine/3.24/Dockerfile, which adds GNU's coreutils to Alpine.
+  distribution: Alpine 3.24
   libc: musl
   shell: busybox
   user: appuser

@@ -1,7 +1,5 @@
 """Several brokers with Kafka's default settings, and a controller of their own, so that a test may stop any of them."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager

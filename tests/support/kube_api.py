@@ -3,8 +3,6 @@
 It keeps objects and counts pods up or down when a test asks for it. It enforces few of a real server's rules.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -1,7 +1,5 @@
 """The server's half of Kubernetes' port forwarding and exec: websocket frames whose first byte is the channel."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

@@ -1,7 +1,5 @@
 """A chain checked by headers and certificates alone."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from flobc.protocol.blocks import Block, Header

@@ -1,7 +1,5 @@
 """Other machines on this one: a stand-in for a GPU, an emulated Arm, and the lowest versions (ADR 117)."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import os
 import subprocess
@@ -24,7 +22,9 @@ def build_cuda_stand_in(folder: Path) -> dict[str, str]:
         pytest.skip("this torch is not built for CUDA 13")
 
     library = folder / "libcuda.so.1"
-    subprocess.run([find_program("cc"), "-std=gnu23", "-shared", "-fPIC", "-o", library, _STAND_IN / "runtime.c"], check=True)
+    subprocess.run(
+        [find_program("cc"), "-std=gnu23", "-shared", "-fPIC", "-o", library, _STAND_IN / "runtime.c"], check=True
+    )
     (folder / "libnvidia-ml.so.1").symlink_to(library)
     python_path = os.pathsep.join(filter(None, [str(_STAND_IN), os.environ.get("PYTHONPATH")]))
     return {"LD_LIBRARY_PATH": str(folder), "LD_PRELOAD": str(library), "PYTHONPATH": python_path}

@@ -1,7 +1,5 @@
 """A long chain whose every signature and root is right, made without learning: what an explorer has to show."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

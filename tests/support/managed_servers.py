@@ -4,8 +4,6 @@ The topic policy (``TopicPolicy.java``) follows Confluent Cloud's published limi
 Neither service itself has been tried.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import secrets

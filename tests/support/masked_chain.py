@@ -1,7 +1,5 @@
 """A chain with secure aggregation, whose real trainers and validators see only the states that a test shows them."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Sequence
 from dataclasses import replace

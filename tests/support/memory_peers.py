@@ -1,7 +1,5 @@
 """Core states, ledgers and validators in this process's memory."""
 
-from __future__ import annotations
-
 import dataclasses
 import threading
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Sites with real directories and services, but with a board in memory, a virtual clock, and studies that never run."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import threading

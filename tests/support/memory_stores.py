@@ -1,7 +1,5 @@
 """The stores of a ledger in memory. A real ledger has them in Redis; both pass the same contract suites."""
 
-from __future__ import annotations
-
 from flobc.adapters.memory_stores import MemoryValues
 from flobc.learning.task_api.task import Vector
 from flobc.ports.stores import ModelEntry, require_state

@@ -1,7 +1,5 @@
 """Topics in memory."""
 
-from __future__ import annotations
-
 import threading
 import time
 import uuid

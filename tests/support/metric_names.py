@@ -1,7 +1,5 @@
 """Which metrics an expression of Prometheus asks for, and whether anybody counts them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 

@@ -1,7 +1,5 @@
 """A model of three classes, and validation data with labels that it does not have."""
 
-from __future__ import annotations
-
 import numpy as np
 from torch import nn
 

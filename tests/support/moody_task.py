@@ -1,7 +1,5 @@
 """The example's numpy task, whose model and scoring get worse when a test says so."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 from collections.abc import Iterator

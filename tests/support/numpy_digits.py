@@ -1,7 +1,5 @@
 """A task with ten classes that takes milliseconds, for tests that need many rounds of real learning."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

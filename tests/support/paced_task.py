@@ -1,7 +1,5 @@
 """The example's numpy task at a pace that leaves a small machine time for everything else."""
 
-from __future__ import annotations
-
 import time
 
 from examples.numpy_task import SoftmaxRegression

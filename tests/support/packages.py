@@ -1,7 +1,5 @@
 """Which extras the images have, and which packages an extra installs."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from collections.abc import Iterable

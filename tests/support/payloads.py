@@ -1,7 +1,5 @@
 """Payloads as trainers sign them."""
 
-from __future__ import annotations
-
 from flobc.ports.stores import Payload
 from flobc.protocol.merkle import payload_root
 from flobc.protocol.messages import UpdateHeader, sign

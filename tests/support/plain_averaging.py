@@ -1,7 +1,5 @@
 """Federated averaging as a script of plain torch does it: no chain, no scores, float32 means of state dicts."""
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 from torch import Tensor, nn

@@ -1,7 +1,5 @@
 """Faulty networks."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -1,7 +1,5 @@
 """A power cut: of all that a process wrote, only what it waited for with fsync is there afterwards."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

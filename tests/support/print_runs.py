@@ -3,8 +3,6 @@
 Usage: python -m tests.support.print_runs TASK WORKERS SEED
 """
 
-from __future__ import annotations
-
 import json
 import sys
 

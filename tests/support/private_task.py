@@ -1,7 +1,5 @@
 """The example's numpy task with differential privacy, so that the processes of a private chain need no torch."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The programs that tests start. Only a program that is not installed skips a test; one that does not work fails it."""
 
-from __future__ import annotations
-
 import fcntl
 import functools
 import os

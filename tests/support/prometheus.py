@@ -1,7 +1,5 @@
 """Prometheus's own programs, and its server over the metrics of services that run."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A network that a test breaks: everything that a service sends to a server goes through here."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import socket

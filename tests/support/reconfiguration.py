@@ -1,7 +1,5 @@
 """A ``Chain`` of the dialogue tests whose validators and trainers change, and whose log can be lost."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any

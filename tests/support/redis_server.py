@@ -1,7 +1,5 @@
 """A real Redis for tests: one server for all workers of a test run, and a key prefix of its own for each test."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

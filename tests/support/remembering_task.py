@@ -1,7 +1,5 @@
 """A task whose trainers note each training in their local state."""
 
-from __future__ import annotations
-
 import os
 
 from flobc.learning.task_api.task import Examples, TrainResult, TrainSettings, Vector

@@ -4,8 +4,6 @@ A score is whatever ``score`` says of (validator's index, update); a model is a 
 Time passes only when a test calls ``expire``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from flobc.errors import RemoteProtocolError

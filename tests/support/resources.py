@@ -1,7 +1,5 @@
 """What each service of a system holds, round by round: memory and file descriptors, its children's included."""
 
-from __future__ import annotations
-
 import statistics
 from dataclasses import dataclass, field
 from itertools import combinations

@@ -1,7 +1,5 @@
 """The pytest option ``--rotate``: run only one of the tests with the marker ``tutorial``, and name the others."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 
 import pytest

@@ -3,8 +3,6 @@
 A chain that moves by itself fills two cores, and grows while its test looks at something else.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Real sites: processes of ``flobc site run`` in separate directories, and the commands that talk to them."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

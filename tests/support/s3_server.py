@@ -1,7 +1,5 @@
 """An S3 server in this process."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 

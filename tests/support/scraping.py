@@ -1,7 +1,5 @@
 """What a service's metrics say, as Prometheus would read them."""
 
-from __future__ import annotations
-
 from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 

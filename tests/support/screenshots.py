@@ -3,8 +3,6 @@
 Usage: python -m tests.support.screenshots [--dir DIR] [--out docs/screenshots]
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A chain with encrypted updates, to which tests talk record by record."""
 
-from __future__ import annotations
-
 from flobc.protocol.consensus.erasure import compute_requests_digest
 from flobc.protocol.messages import Forget, Forgotten, Grant, ReadingKey, UpdateHeader, sign
 from flobc.protocol.roles.reading_key_duties import find_due_number

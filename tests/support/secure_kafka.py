@@ -1,7 +1,5 @@
 """A real Kafka that authenticates clients, with the rights and byte rates of docs/operate/security/kafka-acls.sh."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import subprocess

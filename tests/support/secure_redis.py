@@ -1,7 +1,5 @@
 """A real Redis with TLS and the very users of docs/operate/security/redis.acl."""
 
-from __future__ import annotations
-
 import secrets
 from dataclasses import dataclass, replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Lets ``make test`` run some cases of a parametrized test, and ``make test-slow`` the others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

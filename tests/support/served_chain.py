@@ -1,7 +1,5 @@
 """A certified chain with models, states and a payload in memory, for servers and their clients."""
 
-from __future__ import annotations
-
 import threading
 from dataclasses import dataclass, field, replace
 from typing import Any

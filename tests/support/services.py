@@ -1,7 +1,5 @@
 """A chain of services on one broker in memory: each on a thread and a loop of its own, as in a process of its own."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Tiny simulations whose task is plain numpy."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from examples.numpy_task import task as numpy_task

@@ -1,7 +1,5 @@
 """The chart of a site, rendered without a cluster for the member south of ``tests.support.studies``."""
 
-from __future__ import annotations
-
 import functools
 import json
 from typing import Any

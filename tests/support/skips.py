@@ -4,8 +4,6 @@ Each run ends with one line for each reason. With the option ``--allowed-skips``
 the given file does not list.
 """
 
-from __future__ import annotations
-
 import tomllib
 from collections import Counter
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A slow network link that can fail, and a broker that is reachable both directly and through such a link."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

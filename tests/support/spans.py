@@ -1,7 +1,5 @@
 """Spans in memory, and whether they hang together."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from dataclasses import dataclass

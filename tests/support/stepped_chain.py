@@ -1,7 +1,5 @@
 """Headers with real steps and models, and nodes that hold them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The directory of a stopped system, made from a run: Kafka's files and validators' folders, without any server."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Plays short stories of a round through the sync policies and draws them as a table."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """A whole system on real servers that tests may hurt: kill, freeze, wipe, and see what becomes of the chain."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

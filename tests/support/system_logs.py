@@ -1,7 +1,5 @@
 """What a system's services themselves say: the blocks that each saw certified, the updates that Kafka took."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 ``python -m tests.support.tables`` renews it; a test compares.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,15 +1,10 @@
 """Reading topics in tests: wait for records, not for time."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
 
 from flobc.errors import TransientError
 from flobc.ports.topics import Entry, Topic
-
-Result = TypeVar("Result")
 
 PATIENCE_S = 60.0
 """For what must happen; a busy machine is not a failing test."""
@@ -35,7 +30,7 @@ def append_one(topic: Topic, value: bytes) -> None:
     topic.append(b"key", value).result(PATIENCE_S)
 
 
-def keep_trying(action: Callable[[], Result]) -> Result:
+def keep_trying[Result](action: Callable[[], Result]) -> Result:
     """Retry an action while it raises TransientError."""
     until_s = time.monotonic() + PATIENCE_S
     while True:

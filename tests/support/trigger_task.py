@@ -1,7 +1,5 @@
 """The example's numpy task, whose validators read their triggers from triggers.json in their data directory."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Aggregation as tests call it: with the norms that the updates themselves have."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

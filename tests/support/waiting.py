@@ -1,7 +1,5 @@
 """How tests wait: for an event, with a deadline that only ends a test that hangs."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

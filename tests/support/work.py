@@ -1,7 +1,5 @@
 """Counts the expensive work that records cause, so that tests of floods need no clock."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

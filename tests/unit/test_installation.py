@@ -3,8 +3,6 @@
 These tests ask a package index, and install nothing.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tomllib

@@ -4,8 +4,6 @@ Usage: python tests/vectors/make_encoding.py [--check]
 With --check nothing is written; the exit code is 1 when the file differs from what the code gives.
 """
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import enum

@@ -4,8 +4,6 @@ Usage: python tests/vectors/make_numerics.py [--check]
 With --check nothing is written; the exit code is 1 when a file differs from what the code gives.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

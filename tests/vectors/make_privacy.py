@@ -6,8 +6,6 @@ The library is not needed to run the tests. Write the file in an environment of 
     python tests/vectors/make_privacy.py > tests/vectors/privacy.json
 """
 
-from __future__ import annotations
-
 import json
 from itertools import product
 

@@ -3,8 +3,6 @@
 A package is imported by the function that builds its model, so one that is not installed spoils only its own tests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any

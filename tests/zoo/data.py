@@ -1,7 +1,5 @@
 """Small data sets of every form, made by a formula: each can be learnt within seconds, none perfectly by chance."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 import numpy as np

@@ -5,8 +5,6 @@ Usage: make zoo, then python -m tests.zoo.measuring
 The tests store their comparisons in .bench/zoo. This program writes docs/reference/tested-models.md from them.
 """
 
-from __future__ import annotations
-
 import math
 import statistics
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Tasks without torch: a flat float32 vector goes in and comes out, and FLoBC asks for nothing else."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Models as people bring them: each makes one chain whatever the number of workers, verifies, and leaves as it came."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 Usage: python -m tools.dashboards [--check]
 """
 
-from __future__ import annotations
-
 import sys
 
 from tools.dashboards import chain, overview, servers, services, site, training

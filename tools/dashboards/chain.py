@@ -1,7 +1,5 @@
 """The Grafana dashboard about consensus: whether rounds close, which nodes take part, and which are faulty."""
 
-from __future__ import annotations
-
 from tools.dashboards.layout import (
     CHAIN,
     PER_SECOND,

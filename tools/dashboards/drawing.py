@@ -1,7 +1,5 @@
 """Convert the dashboards to JSON for Grafana. This uses Grafana's own library."""
 
-from __future__ import annotations
-
 import json
 
 from grafana_foundation_sdk.builders import common, dashboard, prometheus, stat, timeseries

@@ -1,7 +1,5 @@
 """The parts of a Grafana dashboard. A row in Grafana has 24 columns."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal
 

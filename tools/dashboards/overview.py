@@ -1,7 +1,5 @@
 """Grafana's home: the ratio, the trust policy and the synchronisation in force, and their effects, on one screen."""
 
-from __future__ import annotations
-
 from tools.dashboards.layout import (
     CHAIN,
     HALF,

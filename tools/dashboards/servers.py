@@ -1,7 +1,5 @@
 """The Grafana dashboard about Kafka and Redis. It uses the metrics of FLoBC's services."""
 
-from __future__ import annotations
-
 from tools.dashboards.layout import (
     CHAIN,
     LEDGERS_ONLY,

@@ -1,7 +1,5 @@
 """The Grafana dashboard about the services: availability, request rate, errors and duration (RED), and resources."""
 
-from __future__ import annotations
-
 from tools.dashboards.layout import (
     CHAIN,
     HALF,

@@ -1,7 +1,5 @@
 """The Grafana dashboard of one site of a federation. The other dashboards show the chains of its studies."""
 
-from __future__ import annotations
-
 from tools.dashboards.layout import Dashboard, Limit, Panel, Query, Row, pick
 
 

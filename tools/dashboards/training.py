@@ -1,7 +1,5 @@
 """The Grafana dashboard about training: whether the model improves, and which trainers contribute and are trusted."""
 
-from __future__ import annotations
-
 from tools.dashboards.layout import (
     CHAIN,
     HALF,

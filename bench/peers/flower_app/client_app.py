@@ -4,8 +4,6 @@ With ``framework = "torch"`` the model is a torch module, as in the first exampl
 trainers. With ``"numpy"`` it is a list of arrays, and torch is not loaded.
 """
 
-from __future__ import annotations
-
 from flwr.app import Array, ArrayRecord, Context, Message, MetricRecord, RecordDict
 from flwr.clientapp import ClientApp
 

@@ -5,8 +5,6 @@ number, the time on the machine's monotonic clock, and the model's error. The er
 correct mean of all clients' replies.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

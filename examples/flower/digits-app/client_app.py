@@ -1,7 +1,5 @@
 """Train and evaluate the model on the data of one client."""
 
-from __future__ import annotations
-
 import torch
 from flwr.app import ArrayRecord, Context, Message, MetricRecord, RecordDict
 from flwr.clientapp import ClientApp

@@ -1,7 +1,5 @@
 """The model and its data, which client and server share."""
 
-from __future__ import annotations
-
 from functools import cache
 
 import numpy as np

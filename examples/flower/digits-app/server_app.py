@@ -1,7 +1,5 @@
 """Combine the clients' models with FedAvg."""
 
-from __future__ import annotations
-
 from flwr.app import ArrayRecord, Context
 from flwr.serverapp import Grid, ServerApp
 from flwr.serverapp.strategy import FedAvg

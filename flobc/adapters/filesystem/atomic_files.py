@@ -5,8 +5,6 @@ clear memory for the file. A validator writes such a file for every update. ``Re
 files and overwrites them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl
@@ -138,7 +136,7 @@ def _open_temporary(temporary: Path, opener: Callable[[Path], IO[bytes]]) -> IO[
     """Open a temporary file, even if its directory is missing or a killed process has left a file of this name."""
     try:
         return opener(temporary)
-    except (FileNotFoundError, FileExistsError):
+    except FileNotFoundError, FileExistsError:
         temporary.parent.mkdir(parents=True, exist_ok=True)
         temporary.unlink(missing_ok=True)
         return opener(temporary)

@@ -4,8 +4,6 @@ An update is erased by deleting its secret and the keys that open it, because co
 anywhere (PRIV-7, PRIV-8). So these files are really deleted, and not kept for reuse like those of payloads.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import secrets

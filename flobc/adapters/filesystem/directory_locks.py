@@ -1,7 +1,5 @@
 """Lock a directory, so that only one process writes to it."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from pathlib import Path
@@ -45,7 +43,7 @@ def find_holder(root: Path) -> int | None:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:  # the file is locked
         return holder_pid
-    except (OSError, ValueError, OverflowError):
+    except OSError, ValueError, OverflowError:
         return None  # no lock file, or its process is gone
     return None  # the process exists, but does not hold the lock
 

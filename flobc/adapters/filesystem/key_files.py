@@ -1,7 +1,5 @@
 """Reads and writes key files. A key file holds a node's secret key in one line, and only its owner may read it."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import stat

@@ -5,8 +5,6 @@ the newest file of an *earlier* training. So a training that is repeated after a
 gives the same update.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import NamedTuple

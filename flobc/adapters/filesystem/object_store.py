@@ -1,7 +1,5 @@
 """An object store in a folder, for example on a mounted volume."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

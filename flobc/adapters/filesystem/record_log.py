@@ -4,8 +4,6 @@ After a crash, the file may end with an incomplete record (a *torn tail*). This 
 for appending.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import zlib

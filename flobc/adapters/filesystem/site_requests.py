@@ -1,7 +1,5 @@
 """A site's requests and public files in its directory. The folders' rights say who proposes and who decides."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil
@@ -58,7 +56,7 @@ class SiteFiles:
                 continue
             try:
                 request = read_regular(path, _MAX_REQUEST_BYTES)
-            except (DataError, OSError):
+            except DataError, OSError:
                 request = b""
             if request is not None:
                 requests[path.name] = request

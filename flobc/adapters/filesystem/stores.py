@@ -1,14 +1,12 @@
 """Payloads, models, steps, blocks and seals as files. Run directories and exports use the same names and formats."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import weakref
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, ClassVar, TypeVar
+from typing import IO, TYPE_CHECKING, ClassVar
 
 from flobc.adapters.filesystem.atomic_files import RecycledFiles, measure_open, read_regular, write_atomically
 from flobc.errors import DataError, RemoteProtocolError
@@ -26,7 +24,6 @@ _SMALL_BYTES = 1 << 19
 """A payload below this size is read at once and then cut into chunks. For larger ones, this copy takes too long."""
 _LARGE_BYTES = 1 << 24
 """The chunks of a payload of at least this size are read only when they are needed."""
-V = TypeVar("V")
 
 MAX_BLOCK_BYTES = 1 << 28
 """Longest file of a block. Its body holds update headers and votes, which should take about 64 KiB per round."""
@@ -327,7 +324,7 @@ class FileModels(_DigestFiles):
         """Return a model that is read only piece by piece, or None. It fails like ``get``."""
         return self._read(digest, StoredVector)
 
-    def _read(self, digest: bytes, read: Callable[[IO[bytes], int], V]) -> V | None:
+    def _read[V](self, digest: bytes, read: Callable[[IO[bytes], int], V]) -> V | None:
         """Return what ``read`` makes of a model's open file and its number of coordinates, or None without a file."""
         path = self._path(digest)
         file = self._files.open(path)

@@ -1,12 +1,10 @@
 """Read text files: those that users write, such as scenarios, and the JSON files that FLoBC writes."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from flobc.adapters.filesystem.atomic_files import read_regular
 from flobc.errors import DataError
@@ -15,8 +13,6 @@ _MAX_BYTES = 1 << 20
 _MAX_JSON_BYTES = 1 << 28
 _MALFORMED = (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError)
 """What Python raises for JSON data of another form than the code expects."""
-
-T = TypeVar("T")
 
 
 def load_text(path: Path, what: str, page: str) -> str:
@@ -46,7 +42,7 @@ def load_text(path: Path, what: str, page: str) -> str:
         raise DataError(f"The {what} {path} is not UTF-8 text ({error}); save it as UTF-8.") from error
 
 
-def load_json(path: Path, read: Callable[[Any], T], advice: str) -> T | None:
+def load_json[T](path: Path, read: Callable[[Any], T], advice: str) -> T | None:
     """Return the data in a JSON file that FLoBC has written, or None if there is no such file.
 
     Args:
@@ -64,7 +60,7 @@ def load_json(path: Path, read: Callable[[Any], T], advice: str) -> T | None:
         raise DataError(f"{path} is damaged ({error}); {advice}.") from error
 
 
-def load_json_lines(path: Path, read: Callable[[Any], T]) -> list[T]:
+def load_json_lines[T](path: Path, read: Callable[[Any], T]) -> list[T]:
     """Return what ``read`` makes of each line of a file. Damaged lines, as a killed process leaves, are skipped."""
     data = read_regular(path, _MAX_JSON_BYTES) or b""
 

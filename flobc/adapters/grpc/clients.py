@@ -5,12 +5,10 @@ exhaust a reader's memory with a single block. ``require_block_layout`` checks t
 is decoded. A block that passes this check needs about six times its encoded size in memory.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from flobc.adapters.grpc.connections import Addresses, Connections, ServerCalls, Timeouts, TlsSettings
 from flobc.adapters.grpc.generated import blobs_pb2
@@ -40,7 +38,6 @@ from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
 if TYPE_CHECKING:
     from flobc.learning.task_api.task import Vector
 
-T = TypeVar("T")
 
 NUM_DECISIONS_AT = 112
 HEADER_BYTES = 249
@@ -193,7 +190,7 @@ OpenStream = Callable[[ServerCalls, int], Any]
 """Opens a server's stream from a given piece or chunk on."""
 
 
-def _download(
+def _download[T](
     servers: Connections, kind: str, digest: bytes, create: Callable[[], Download[T]], open_stream: OpenStream
 ) -> T | None:
     """Return a checked value from the fastest server that has it, or None.

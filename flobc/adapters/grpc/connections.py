@@ -4,8 +4,6 @@ Certificates can be renewed while services run. The files are replaced one by on
 a mounted Secret. New connections use the current files; open connections stay as they are.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import random

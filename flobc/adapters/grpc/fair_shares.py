@@ -11,19 +11,15 @@ Only there does a client have a fixed limit (``UnreadCalls``).
 All objects here belong to one server's event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from flobc.errors import TransientError
-
-V = TypeVar("V")
 
 MAX_CALLS = 4_096
 """Limit for simultaneous calls, including streams to followers."""
@@ -247,7 +243,7 @@ class FairQueue:
                 return
         self._num_free += 1
 
-    def start(self, work: Coroutine[Any, Any, V]) -> asyncio.Future[V]:
+    def start[V](self, work: Coroutine[Any, Any, V]) -> asyncio.Future[V]:
         """Start work in an acquired place, and release the place when it ends, even if its client has left by then."""
 
         def finish(task: asyncio.Future[V]) -> None:
@@ -333,7 +329,7 @@ def hold_memory(size_bytes: int) -> contextlib.AbstractAsyncContextManager[None]
     return shares.memory.hold(client, max(1, size_bytes))
 
 
-async def start_in_turn(
+async def start_in_turn[V](
     work: Callable[[], V], find_running: Callable[[], asyncio.Future[V] | None]
 ) -> asyncio.Future[V]:
     """Start blocking work on a thread when it is this client's turn, and return its future.
@@ -357,6 +353,6 @@ async def start_in_turn(
     return shares.threads.start(asyncio.to_thread(work))
 
 
-async def run_in_turn(work: Callable[[], V]) -> V:
+async def run_in_turn[V](work: Callable[[], V]) -> V:
     """Run blocking work on a thread when it is this client's turn, and return its result."""
     return await asyncio.shield(await start_in_turn(work, lambda: None))

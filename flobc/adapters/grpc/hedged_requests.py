@@ -11,21 +11,17 @@ cannot tell a slow server from a slow link, except by trying another server. So 
 - ``ask_all`` is for an answer that can be valid and yet outdated, such as the newest block. The caller chooses.
 """
 
-from __future__ import annotations
-
 import contextvars
 import queue
 import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from flobc.adapters.grpc.connections import FAILURES, Connections, Failures, ServerCalls
 from flobc.adapters.grpc.streaming import PIECE_BYTES
 from flobc.errors import TransientError
-
-T = TypeVar("T")
 
 TRIAL_BYTES = 8 * PIECE_BYTES
 """A trial ends when its servers have sent this much together. With fewer pieces, chance would decide it."""
@@ -37,13 +33,13 @@ _PATIENCE_DECAY = 0.9
 """Each request without a trial shortens the wait, so that one slow trial does not excuse a server for ever."""
 _TRIAL_POLL_S = 0.05
 
-Attempt = Callable[[ServerCalls], T]
+type Attempt[T] = Callable[[ServerCalls], T]
 """Asks one server and checks its answer. It raises one of ``FAILURES`` if there is no valid one."""
 CountBytes = Callable[[str], int]
 """Returns how many bytes of a resumable download the server at an address has sent."""
 
 
-def ask(
+def ask[T](
     servers: Connections, kind: str, name: str, attempt: Attempt[T], count_bytes: CountBytes = lambda _: 0
 ) -> T | None:
     """Return the first valid answer of any server.
@@ -86,7 +82,7 @@ def ask(
     raise _build_closed_error(failures)
 
 
-def ask_all(servers: Connections, what: str, attempt: Attempt[T]) -> dict[str, T]:
+def ask_all[T](servers: Connections, what: str, attempt: Attempt[T]) -> dict[str, T]:
     """Ask all servers at once, and return their valid answers by address.
 
     After the first answer, the other servers have ``Timeouts.lag_s`` to answer. A server that was late the last time
@@ -121,7 +117,7 @@ def ask_all(servers: Connections, what: str, attempt: Attempt[T]) -> dict[str, T
     raise _build_closed_error(failures)
 
 
-def _collect_answers(servers: Connections, attempt: Attempt[T], failures: Failures) -> dict[str, T]:
+def _collect_answers[T](servers: Connections, attempt: Attempt[T], failures: Failures) -> dict[str, T]:
     """Ask each server once, and return the answers that arrive in time."""
 
     def attempt_and_clear_lateness(calls: ServerCalls) -> T:
@@ -153,7 +149,7 @@ def _collect_answers(servers: Connections, attempt: Attempt[T], failures: Failur
     return {address: attempts.answers[address] for address, _ in stubs if address in attempts.answers}
 
 
-def _choose_grace_s(servers: Connections, attempts: _Attempts[T]) -> float:
+def _choose_grace_s[T](servers: Connections, attempts: _Attempts[T]) -> float:
     """Return how long the servers that have not replied yet may take after the first reply."""
     were_all_late = attempts.running.keys() <= servers.late
     if were_all_late:
@@ -167,7 +163,7 @@ def _build_closed_error(failures: Failures) -> TransientError:
     return TransientError(f"The client was closed before it got {failures.what}; open another one.", delay_s=1.0)
 
 
-class _Attempts(Generic[T]):
+class _Attempts[T]:
     """The attempts of one request, each on its own thread. Only the requesting thread calls the methods.
 
     Attributes:
@@ -234,7 +230,7 @@ class _Attempts(Generic[T]):
             self._ended.put((calls, None, error))
 
 
-class _HedgedRequest(Generic[T]):
+class _HedgedRequest[T]:
     """One pass over the servers. It ends with the first valid answer, or when each server has failed once."""
 
     def __init__(

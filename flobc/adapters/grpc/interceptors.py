@@ -1,7 +1,5 @@
 """Interceptors: every call gets a fair share of its server, and is counted, timed and connected to its trace."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import namedtuple
@@ -144,7 +142,7 @@ class TelemetryInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  #
             except grpc.aio.AbortError:
                 code = _read_code(context)
                 raise
-            except (ShareExceeded, ReaderStalled):
+            except ShareExceeded, ReaderStalled:
                 code = "RESOURCE_EXHAUSTED"
                 raise
             except grpc.aio.InternalError:  # a write to a client that has just left

@@ -1,7 +1,5 @@
 """The gRPC client that reads a chain from ledgers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial

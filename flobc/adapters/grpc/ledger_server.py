@@ -1,7 +1,5 @@
 """A ledger's gRPC server: the service Ledger of proto/flobc/v1. It works with any implementation of the stores."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -291,7 +289,7 @@ class LedgerServicer:
             if keys:
                 return await self._prove(header.state, keys)
             return await run_in_turn(lambda: self._states.get(header.state)) or b""
-        except (NotFoundError, DataError):  # the client then asks for it, and learns the reason
+        except NotFoundError, DataError:  # the client then asks for it, and learns the reason
             return b""
 
     async def _prove(self, digest: bytes, keys: Sequence[bytes]) -> bytes:

@@ -5,8 +5,6 @@ hands it to the reader, and the others skip that height. So a ledger that is sta
 there is no choice of a ledger that an idle chain could upset. The threads wait while the reader is busy.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

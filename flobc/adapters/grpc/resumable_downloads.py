@@ -1,12 +1,10 @@
 """Resumable downloads. Data that does not match the requested digest never leaves this module."""
 
-from __future__ import annotations
-
 import threading
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import grpc
 import numpy as np
@@ -25,7 +23,6 @@ from flobc.protocol.messages import UpdateHeader, compute_update_id, verify_head
 if TYPE_CHECKING:
     from flobc.learning.task_api.task import Vector
 
-T = TypeVar("T")
 
 Call = Callable[[int], Iterable[Any]]
 """A function that starts a stream at the given piece or chunk."""
@@ -35,7 +32,7 @@ def ignore_piece(_index: int, _piece: memoryview) -> None:
     """Do nothing with a piece that is not checked yet."""
 
 
-class Download(ABC, Generic[T]):
+class Download[T](ABC):
     """A partly downloaded value, which any server can continue.
 
     Attributes:
@@ -54,7 +51,7 @@ class Download(ABC, Generic[T]):
         """
 
 
-class Downloads(Generic[T]):
+class Downloads[T]:
     """The downloads of one value, one for each server, so that a liar's parts spoil only its own. Thread-safe.
 
     Only the download of a server that has become unreachable passes to another server.
@@ -132,7 +129,7 @@ class Downloads(Generic[T]):
         self._by_address[address] = download
 
 
-class PieceDownload(Download[T]):
+class PieceDownload[T](Download[T]):
     """A partly downloaded model or step. ``on_piece`` gets each piece, in memory that is not written again."""
 
     def __init__(self, digest: bytes, on_piece: OnPiece = ignore_piece) -> None:
@@ -330,7 +327,7 @@ def read_pieces(responses: Iterable[Any], max_bytes: int = MAX_OBJECT_BYTES) -> 
     return bytes(data)
 
 
-def decode_answer(cls: type[T], data: bytes) -> T:
+def decode_answer[T](cls: type[T], data: bytes) -> T:
     """Decode bytes from a server.
 
     Raises:

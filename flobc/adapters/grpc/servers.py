@@ -1,7 +1,5 @@
 """gRPC servers with health checks and reflection. Each server has an event loop on its own thread."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """A validator's service Blobs of proto/flobc/v1. It works with any implementation of the stores."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any

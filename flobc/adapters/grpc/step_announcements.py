@@ -1,7 +1,5 @@
 """Decide which ledger's announcement of the next step a follower acts on (CHAIN-65)."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import NamedTuple

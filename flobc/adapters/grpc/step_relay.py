@@ -6,8 +6,6 @@ piece back until then. If a validator has lied, the stream ends with NOT_FOUND, 
 validator can make an honest ledger give a wrong answer.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,14 +1,12 @@
 """Limits and options that gRPC clients and servers share, and functions with which servers read and send data."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses
 import functools
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn
 from weakref import WeakValueDictionary
 
 import grpc
@@ -83,8 +81,6 @@ def count_pieces(size_bytes: int) -> int:
     return -(-size_bytes // PIECE_BYTES)
 
 
-V = TypeVar("V")
-
 SLOW_READER_S = 60.0
 """A client that accepts no data for this long is disconnected, because the server keeps a model in memory for it."""
 
@@ -97,7 +93,7 @@ async def refuse(context: grpc.aio.ServicerContext, code: grpc.StatusCode, messa
     raise AssertionError("abort raises")
 
 
-def require_found(value: V | None, what: str) -> V:
+def require_found[V](value: V | None, what: str) -> V:
     """Return a value that was read from a store. ``what`` names it in the message.
 
     Raises:
@@ -112,7 +108,7 @@ class ReaderStalled(TransientError):
     """A client keeps a stream open but accepts no data."""
 
 
-def answering(answer: Callable[[Any, Any, Any], Awaitable[V]]) -> Callable[[Any, Any, Any], Awaitable[V]]:
+def answering[V](answer: Callable[[Any, Any, Any], Awaitable[V]]) -> Callable[[Any, Any, Any], Awaitable[V]]:
     """Decorator: turn a method's errors into gRPC statuses.
 
     Clients get no details about stores; these go to the server's log.
@@ -122,7 +118,7 @@ def answering(answer: Callable[[Any, Any, Any], Awaitable[V]]) -> Callable[[Any,
     async def wrapped(service: Any, request: Any, context: grpc.aio.ServicerContext) -> V:
         try:
             return await answer(service, request, context)
-        except (ShareExceeded, ReaderStalled):  # the interceptor that has admitted the call ends it
+        except ShareExceeded, ReaderStalled:  # the interceptor that has admitted the call ends it
             raise
         except (TransientError, OSError) as error:
             logger.warning("a store is unreachable: %s", error)
@@ -278,7 +274,7 @@ CACHED_BLOCKS = 256
 """How many encoded headers with certificates are cached. Each takes about 10 KiB. Followers rarely need older ones."""
 
 
-class SharedReads(Generic[V]):
+class SharedReads[V]:
     """Reads large values by digest. Simultaneous readers share one copy. It is freed when no reader needs it."""
 
     def __init__(self, read: Callable[[bytes], V | None]) -> None:

@@ -4,8 +4,6 @@ Both are built from the services' descriptors. The code that gRPC's compiler wri
 versions of grpcio that are at least as new as the compiler.
 """
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 import grpc

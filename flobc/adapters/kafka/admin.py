@@ -1,7 +1,5 @@
 """Create topics in Kafka, and check the settings of existing ones."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time

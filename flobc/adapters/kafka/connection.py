@@ -1,14 +1,12 @@
 """Connects to Kafka: the settings of a connection, functions that open clients, and translation of their errors."""
 
-from __future__ import annotations
-
 import contextlib
 import selectors
 import ssl
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from kafka import errors  # type: ignore[import-untyped]
 from kafka.net.compat import KafkaNetClient  # type: ignore[import-untyped]
@@ -179,8 +177,6 @@ def find_refusal(settings: KafkaSettings) -> str | None:
     return None
 
 
-Client = TypeVar("Client")
-
 _RETRY_DELAY_S = 1.0
 _MAX_ATTEMPTS = 3
 _REFUSED_ERRORS = (
@@ -200,7 +196,7 @@ _GONE_ERRORS = (errors.OffsetOutOfRangeError, errors.LogTruncationError, errors.
 _BROKEN_ERRORS = (errors.CorruptRecordError, errors.UnsupportedCodecError)
 
 
-def open_client(kind: Callable[..., Client], settings: KafkaSettings, **options: Any) -> Client:
+def open_client[Client](kind: Callable[..., Client], settings: KafkaSettings, **options: Any) -> Client:
     """Return a connected client of the library. ``kind`` is its class, and ``options`` override the settings.
 
     Raises:
@@ -230,7 +226,7 @@ def open_client(kind: Callable[..., Client], settings: KafkaSettings, **options:
         ) from error
 
 
-def _open_past_hung_broker(
+def _open_past_hung_broker[Client](
     client_class: Callable[..., Client], settings: KafkaSettings, options: Mapping[str, Any]
 ) -> Client:
     """Open a client, even if one of several brokers accepts connections but never answers.
@@ -253,7 +249,9 @@ def _open_past_hung_broker(
     return open_without(num_attempts - 1)
 
 
-def _open_client(client_class: Callable[..., Client], settings: KafkaSettings, options: Mapping[str, Any]) -> Client:
+def _open_client[Client](
+    client_class: Callable[..., Client], settings: KafkaSettings, options: Mapping[str, Any]
+) -> Client:
     """Open one client of class ``client_class``, with connections that report refused logins and throttling."""
     network_clients: list[Any] = []
 

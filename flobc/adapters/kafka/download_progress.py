@@ -1,7 +1,5 @@
 """Tells a slow download from silence. The library reports an answer only when all of it has arrived."""
 
-from __future__ import annotations
-
 import fcntl
 import selectors
 import struct

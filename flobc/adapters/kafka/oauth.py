@@ -5,8 +5,6 @@ connections to Kafka. The transport of ``requests`` would trust other CAs than t
 without a tunnel, and read an answer of any size.
 """
 
-from __future__ import annotations
-
 import http.client
 import io
 import json
@@ -48,7 +46,7 @@ def fetch_token(endpoint: TokenEndpoint) -> tuple[str, float]:
             answer = session.fetch_token(endpoint.url, grant_type="client_credentials")
     except OAuthError as error:
         raise _explain_answer(endpoint, transport.status, str(error.error)) from None
-    except (requests.RequestException, ValueError):  # no JSON object
+    except requests.RequestException, ValueError:  # no JSON object
         raise _explain_answer(endpoint, transport.status) from None
 
     token = answer.get("access_token")

@@ -17,8 +17,6 @@ Only this module uses private parts of the library. So ``pyproject.toml`` allows
 add a version, read its source against each fix, and run the tests of Kafka with it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging
@@ -250,7 +248,7 @@ def _read_traces(record: memoryview, position: int) -> list[tuple[str, bytes]]:
 
             if name == _HEADER_NAME:
                 traces.append((HEADER, bytes(value) if size <= _MAX_TRACE_BYTES else b""))
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         pass
     return traces
 

@@ -1,7 +1,5 @@
 """Append records to a topic from any thread. Memory is bounded, and every record either succeeds or fails."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

@@ -4,8 +4,6 @@ Kafka stores each partition in a folder ``TOPIC-PARTITION``. The folder has segm
 first offset. A segment is a sequence of record batches, in the same format that Kafka sends to consumers.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import struct

@@ -1,7 +1,5 @@
 """Where a client gets its access tokens. Settings import this, so it needs no OAuth library."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from dataclasses import dataclass, field

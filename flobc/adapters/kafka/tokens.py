@@ -4,8 +4,6 @@ Kafka's client asks for a token at each login. A broker that limits sessions mak
 token expires. A fetched token is replaced after half of its lifetime, so such a login always gets a newer one.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import threading

@@ -6,8 +6,6 @@ that requests less at a time and waits twice as long. Timeouts stay short on fas
 a broker that hangs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time

@@ -6,8 +6,6 @@ other. These are trials (``validate_only``), which create nothing. A refused set
 an error only if the chain needs another value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import product

@@ -1,7 +1,5 @@
 """Connects to the Kubernetes API, translates its errors, and forwards ports of pods."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

@@ -4,8 +4,6 @@ Commands and sites tell a refusal from an outage (``client.py``). A Job does not
 Kubernetes runs the whole Job again. So no single request is retried.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Why a pod does not run, from the status that Kubernetes reports for it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

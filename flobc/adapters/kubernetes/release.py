@@ -1,7 +1,5 @@
 """A Helm release of a chain or of a site, as commands find it by the labels of its objects."""
 
-from __future__ import annotations
-
 import base64
 import time
 from collections.abc import Mapping, Sequence

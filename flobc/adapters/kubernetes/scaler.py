@@ -1,7 +1,5 @@
 """Scales a Helm release and measures its CPU usage: the ports Scaler and UsageMeter for Kubernetes."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import statistics

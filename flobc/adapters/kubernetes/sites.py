@@ -4,8 +4,6 @@ Requests wait in two ConfigMaps, one key each. The site serves its folder ``publ
 address, which only a port-forward reaches. So Kubernetes' RBAC decides who may read and who may ask.
 """
 
-from __future__ import annotations
-
 import base64
 import http.client
 import itertools
@@ -232,5 +230,5 @@ def _read_below(folder: Path, name: str, piece: str) -> bytes | None:
                 file.seek(int(piece) * PIECE_BYTES)
                 return file.read(PIECE_BYTES)
             return file.read() if path.stat().st_size <= _MAX_WHOLE_BYTES else None
-    except (OSError, ValueError, RuntimeError):  # missing, a null character or no number, or a loop of links
+    except OSError, ValueError, RuntimeError:  # missing, a null character or no number, or a loop of links
         return None

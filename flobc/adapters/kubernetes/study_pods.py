@@ -5,8 +5,6 @@ module adds what belongs to one study: its two folders, its data sets and its po
 study's, so the API never admits two pods of one study. The site's pod owns them, so Kubernetes deletes them with it.
 """
 
-from __future__ import annotations
-
 import copy
 import math
 import re

@@ -3,8 +3,6 @@
 Spans are sent to a collector, written to a file, or discarded.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """Record metrics and serve them to Prometheus."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import threading

@@ -1,7 +1,5 @@
 """The catalogue of all metrics that the services export: name, kind, labels and meaning."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Requests to the metrics port of a service."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException

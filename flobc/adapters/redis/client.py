@@ -1,7 +1,5 @@
 """Connects to Redis, adds the chain's prefix to keys, translates errors, and checks the server's settings."""
 
-from __future__ import annotations
-
 import ssl
 import threading
 import time

@@ -11,8 +11,6 @@ found and deleted by its name, even after a crash. A name is derived from the co
 write equal bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from flobc.adapters.redis.client import RETRY_DELAY_S, RedisClient

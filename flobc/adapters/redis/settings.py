@@ -1,7 +1,5 @@
 """How to reach Redis. Every service reads such settings, but only ledgers need to import Redis's client."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field, replace
 from pathlib import Path

@@ -11,8 +11,6 @@ Keys of blocks, after the chain's prefix::
     models          hash: height -> the encoded ``ModelEntry``
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress

@@ -7,8 +7,6 @@
 - ``in_process``: the open stores of a run in this process.
 """
 
-from __future__ import annotations
-
 import zipfile
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The interface through which all code reads a chain, wherever the chain is stored."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 import time

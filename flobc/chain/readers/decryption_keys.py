@@ -1,7 +1,5 @@
 """Give a reader the keys and secrets with which it decrypts a chain's updates."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from flobc.adapters.filesystem.decryption_key_store import StoredSecrets

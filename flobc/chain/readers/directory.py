@@ -1,7 +1,5 @@
 """Read the chain in a run's directory."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress

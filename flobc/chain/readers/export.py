@@ -17,8 +17,6 @@ Entries are not compressed. Compression would hardly shrink updates, and would l
 enormous size.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """Read the chain of a run in this process from its open stores."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from flobc.chain.readers.base import ChainReader

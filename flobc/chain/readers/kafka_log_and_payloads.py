@@ -1,7 +1,5 @@
 """Read stored records from a chain's topics in Kafka: the log up to an offset, and payloads of single updates."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 from flobc.errors import TransientError

@@ -1,7 +1,5 @@
 """Read a chain from its services: blocks and models from ledgers, the log and payloads from Kafka."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import replace
@@ -224,7 +222,7 @@ class LedgerReader(ChainReader):
         try:
             data = self._ledger.get_state(block.header.state)
             return None if data is None else decode_state(data, block.header.state)
-        except (DataError, RemoteProtocolError):
+        except DataError, RemoteProtocolError:
             return None
 
     def close(self) -> None:

@@ -5,8 +5,6 @@ computed from the log again, as ledgers do; the Redis files are not needed. Payl
 validators' folders, and older payloads from Kafka's files. No server is started and no file changed (ADR 23).
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """``flobc chain``: show a chain's blocks and contributions, and write it to a report, an export or an archive."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import shlex

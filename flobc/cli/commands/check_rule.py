@@ -1,7 +1,5 @@
 """``flobc check-rule``: try whether validators on different machines would agree on a user's rule."""
 
-from __future__ import annotations
-
 import dataclasses
 
 from flobc.cli.click_extensions import argument, command, option

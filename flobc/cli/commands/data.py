@@ -1,7 +1,5 @@
 """``flobc data``: describe, split, fetch and list data sets."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Messages name pages by this command, because it works without a network and without a copy of the repository.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

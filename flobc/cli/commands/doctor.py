@@ -1,7 +1,5 @@
 """``flobc doctor``: find faults of a chain's servers."""
 
-from __future__ import annotations
-
 import dataclasses
 import time
 from collections.abc import Iterable

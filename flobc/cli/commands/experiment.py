@@ -1,7 +1,5 @@
 """``flobc experiment``: run the trials of an experiment, and write its report."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """``flobc explorer``: show a chain, a site or a study's results as web pages until Ctrl-C."""
 
-from __future__ import annotations
-
 import threading
 from dataclasses import replace
 from functools import partial

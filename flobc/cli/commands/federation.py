@@ -1,7 +1,5 @@
 """``flobc federation``: found a federation, and change its members."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import asdict

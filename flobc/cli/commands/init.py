@@ -1,7 +1,5 @@
 """``flobc init``: write a small project with a task to edit, or an example."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``flobc list``: list tasks, presets, attacks, rules and examples."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Collection, Mapping
 

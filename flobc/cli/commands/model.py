@@ -1,7 +1,5 @@
 """``flobc model``: export a chain's model, evaluate it, and predict with it."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json
@@ -268,7 +266,7 @@ def _load_unchanged(root: Path, task: Task, source: DataSource) -> Splits | str:
         splits = task.load(source)
         if has_changed(root, splits):
             return "the data has changed since the run began, and the model may have trained on the new test set"
-    except (DataError, UsageError):
+    except DataError, UsageError:
         return "the run's data was missing or could not be read"
     return splits
 
@@ -415,7 +413,7 @@ def _read_training(export: Path, block: Block | None = None) -> Training | None:
         return Training(
             parse_data_name(options), tuple(measurements.claims.values()), tuple(measurements.losses.values())
         )
-    except (OSError, ValueError, KeyError, TypeError, UsageError):  # the tensors alone can still be measured
+    except OSError, ValueError, KeyError, TypeError, UsageError:  # the tensors alone can still be measured
         return None
 
 

@@ -1,7 +1,5 @@
 """The top-level words of ``flobc``, as ``flobc --help`` lists them. Each has a module in ``commands/``."""
 
-from __future__ import annotations
-
 import click
 from click.shell_completion import shell_complete
 

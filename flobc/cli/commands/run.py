@@ -1,7 +1,5 @@
 """``flobc run`` and its options."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``flobc search-attacks``: search for the attack that harms a chain most."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from flobc.cli.click_extensions import argument, command, option

@@ -1,7 +1,5 @@
 """``flobc site``: create and run one member's site."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """``flobc status``: show a chain's members, parameters and height."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import asdict, replace

@@ -1,7 +1,5 @@
 """``flobc study``: propose a study, review it, answer it, and get its results."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterator

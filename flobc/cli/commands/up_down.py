@@ -1,7 +1,5 @@
 """``flobc up`` and ``flobc down``: run a whole system on this machine."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from dataclasses import asdict

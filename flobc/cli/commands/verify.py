@@ -3,8 +3,6 @@
 The modules of studies load pydantic and X.509, so they are imported only for a study or a model's folder.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Read chats from JSON lines, in the formats of the library trl."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -14,14 +14,12 @@ kind         recognised by                                            becomes
 Missing cells of a number or date become the mean. If more than one in twenty is missing, a further column marks them.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from typing import Literal, NamedTuple, TypeVar
+from typing import Literal, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -43,7 +41,6 @@ from flobc.learning.data.export_conventions import (
 
 Kind = Literal["number", "date", "category", "text", "time", "unused"]
 Numbers = npt.NDArray[np.float64]
-Result = TypeVar("Result")
 
 FREE_TEXT = "different in nearly every row, as names and free text are"
 CONSTANT = "the same in every row"
@@ -525,7 +522,7 @@ def _parse_each(cells: Sequence[str], parse: Callable[[str], float]) -> Numbers:
     return np.array(map_cells(cells, parse), dtype=np.float64)
 
 
-def map_cells(cells: Sequence[str], function: Callable[[str], Result]) -> list[Result]:
+def map_cells[Result](cells: Sequence[str], function: Callable[[str], Result]) -> list[Result]:
     """Return ``function(cell)`` for each cell. It is called only once for equal cells."""
     known = {cell: function(cell) for cell in set(cells)}
     return [known[cell] for cell in cells]

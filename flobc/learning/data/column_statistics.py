@@ -5,8 +5,6 @@ how often each value occurs. From them follow the same means, deviations and fre
 except that no party reports rare values, sparse columns or dominant outliers (:mod:`~flobc.learning.data.disclosure`).
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ pyarrow splits a file into cells, which stay text. What a cell means is decided 
 digest of the encoding, and that must not depend on how a version of a library guesses types.
 """
 
-from __future__ import annotations
-
 import csv
 import re
 from collections.abc import Mapping, Sequence

@@ -5,13 +5,10 @@ is left out. Numbers are winsorised, so that no outlier shows in a mean, and the
 versions of a table do not show the person by whom they differ. This is a threshold rule, and no differential privacy.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import replace
 from math import floor, log10, sqrt
-from typing import TypeVar
 
 import numpy as np
 
@@ -32,8 +29,6 @@ from flobc.learning.data.repeated_ids import find_person_column
 from flobc.learning.data.table_encoding import Label, TableEncoding
 from flobc.learning.task_api.task import Indices
 from flobc.text.formatting import show_count
-
-Value = TypeVar("Value", bound=Hashable)
 
 FEWEST_PERSONS = 5
 """The usual smallest cell of published health statistics, and the default of ``min_patients``."""
@@ -67,11 +62,11 @@ class Persons:
         self.column = find_person_column(table, (*encoding.columns, *others), encoding.encode_labels(table))
         self.numbers = identify_persons(table, self.column)
 
-    def count(self, values: Iterable[Value]) -> Counter[Value]:
+    def count[Value: Hashable](self, values: Iterable[Value]) -> Counter[Value]:
         """Return how many persons have each value. There is one value for each row."""
         return Counter(value for value, _ in set(zip(values, self.numbers.tolist(), strict=True)))
 
-    def find_rare(self, values: Iterable[Value]) -> set[Value]:
+    def find_rare[Value: Hashable](self, values: Iterable[Value]) -> set[Value]:
         """Return the values that too few persons have. There is one value for each row."""
         return {value for value, count in self.count(values).items() if count < self.min_patients}
 

@@ -1,7 +1,5 @@
 """Download a public data set into the data directory. If a file is missing or wrong, nothing is kept."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

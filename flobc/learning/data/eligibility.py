@@ -1,7 +1,5 @@
 """Choose the rows of a table that meet eligibility criteria such as ``age>=18`` (RESULTS-1)."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -4,8 +4,6 @@ A spelling with one meaning, such as ``UNK`` or ``<10``, is read at every site, 
 spelling with several meanings, such as 999 or ``n.d.``, is only suspected here. The schema must then say what it means.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from string import ascii_lowercase

@@ -1,7 +1,5 @@
 """Find the guesses about a table that a user must confirm, because they discard or reinterpret values (RESULTS-18)."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Read images of any size and colour mode as arrays."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

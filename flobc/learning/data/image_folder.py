@@ -1,7 +1,5 @@
 """List the images of a folder and check how they are arranged, without reading them. This needs no image library."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence

@@ -9,8 +9,6 @@ The result says how the data was encoded, so that other parties encode theirs in
 model.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Mapping, Sequence

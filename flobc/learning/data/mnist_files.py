@@ -1,7 +1,5 @@
 """Read the image sets of the MNIST family from IDX files, compressed or not."""
 
-from __future__ import annotations
-
 import gzip
 import math
 import zlib

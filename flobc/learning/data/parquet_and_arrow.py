@@ -4,8 +4,6 @@ Both consist of Arrow tables. The metadata of a table from Hugging Face names it
 images.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager

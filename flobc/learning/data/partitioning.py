@@ -17,8 +17,6 @@ other ones, so labels differ in how many parties have them.
 (section 4.3). NIID-Bench is section 4.1 of the last paper, with its published code.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

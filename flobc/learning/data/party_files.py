@@ -1,7 +1,5 @@
 """Read a party's own data from ``.npz`` and ``.csv`` files, and split a data set into one file per party."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -5,8 +5,6 @@ time of training on it. So images stay in their files, and are read for each bat
 the model's input are converted once, because reading them would take longer than the training.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

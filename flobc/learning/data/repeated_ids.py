@@ -4,8 +4,6 @@ A model recognises a person whom it saw in training. If that person also has row
 better than they will be for new persons. "Person" stands for whatever has several rows, such as a device or a shop.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from typing import Any

@@ -5,8 +5,6 @@ kilograms, training works, but the model is wrong for that party. What is certai
 warning, because parties may really differ.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Measure a model on the test examples of each site, and compare it with what each site learns alone."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace

@@ -5,8 +5,6 @@ data, and has a canonical text, whose digest is part of the genesis. As a file i
 dictionary, which a user can edit (`flobc docs data-dictionary`).
 """
 
-from __future__ import annotations
-
 import dataclasses
 import math
 from collections import Counter

@@ -1,7 +1,5 @@
 """The names of tasks for a user's own data, such as ``data:patients.csv?label=outcome&model=linear``."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

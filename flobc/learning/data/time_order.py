@@ -4,8 +4,6 @@ Rows that are close in time are often nearly equal. After a random split, the mo
 the test says little about later days.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ like its own. This module compares only class counts, means and standard deviati
 have. A run computes the same from its shards. The result is advice, because a site with a mistake looks the same.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any

@@ -6,9 +6,6 @@ Some templates write the last answer differently from earlier ones. An earlier o
 next special token. Each answer includes its end token, or the model would never learn to stop.
 """
 
-from __future__ import annotations
-
-import inspect
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -21,6 +18,7 @@ from flobc.errors import DataError, UsageError
 from flobc.learning.data.chats import Chat
 from flobc.learning.frameworks.pytorch.objectives import IGNORED
 from flobc.learning.task_api.task import Examples
+from flobc.learning.user_code.signatures import read_signature
 
 
 @dataclass(frozen=True, eq=False)
@@ -153,7 +151,7 @@ def _render(tokenizer: Any, chat: Chat, messages: Sequence[Mapping[str, Any]], *
 
     # A chat's options may only be variables of the template. Options with these names would replace the template, or
     # change how it is applied.
-    reserved_names = {*inspect.signature(tokenizer.apply_chat_template).parameters, *tokenizer.special_tokens_map}
+    reserved_names = {*read_signature(tokenizer.apply_chat_template).parameters, *tokenizer.special_tokens_map}
     refused_names = (chat.options.keys() & reserved_names) - {"tools", "documents"}
     if refused_names:
         raise DataError(

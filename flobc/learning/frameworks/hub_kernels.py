@@ -1,7 +1,5 @@
 """Keep libraries from downloading compiled kernels, which are code that no member has approved (CHAIN-43)."""
 
-from __future__ import annotations
-
 import logging
 import os
 

@@ -3,8 +3,6 @@
 Both libraries come with the extra ``huggingface``. They are imported only when a model is built or text is tokenized.
 """
 
-from __future__ import annotations
-
 import copy
 import logging
 from collections.abc import Callable, Mapping, Sequence

@@ -6,8 +6,6 @@ let a forger exchange two tensors. The chain does not know a tied tensor's secon
 checkpoints that transformers writes. Such a tensor must equal some tensor of the chain, and is reported.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import defaultdict

@@ -4,8 +4,6 @@ The last bits of a sum depend on how many threads compute it. So validators and 
 each worker. No node repeats the training of a trainer service, so that one uses all the cores that it is granted.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import sys

@@ -7,8 +7,6 @@ example can have. For k such updates, the exact relation of epsilon and delta is
 The formula is theorem 8 of Balle and Wang 2018. Its composition is corollary 2 and theorem 4 of Dong, Roth and Su 2022.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import erfc, exp, inf, log, pi, sqrt
 

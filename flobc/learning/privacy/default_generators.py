@@ -10,8 +10,6 @@ needs to transform an image and its mask in the same way. Code that replaces a s
 This module uses torch only if it is already imported.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 import sys

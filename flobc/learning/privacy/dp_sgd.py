@@ -14,8 +14,6 @@ sum is a whole number. So the accountant's formula for normal noise is exact
 This is algorithm 1 of Abadi et al. 2016, with all examples in each step.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 from math import sqrt

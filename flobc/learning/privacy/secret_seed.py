@@ -4,8 +4,6 @@ A task's own code may add noise to protect its examples, as Opacus and Flower's 
 compute this noise subtracts it from the update. So the seed is secret unless the task asks for its public part.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 import numpy as np

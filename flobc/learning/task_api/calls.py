@@ -1,7 +1,5 @@
 """Call a task in the best way that it offers: with a capability if it has it, and otherwise with its basic methods."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

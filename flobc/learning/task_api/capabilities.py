@@ -7,12 +7,10 @@ such as a misspelt method, so it is refused when it is loaded.
 Only the Protocols that ``flobc`` exports are public. The others connect our own tasks with our own engine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
+from typing import Any, Literal, Protocol, TypeIs
 
 import numpy as np
 import numpy.typing as npt
@@ -30,9 +28,6 @@ from flobc.learning.task_api.task import (
 )
 from flobc.protocol.chain_metric import ChainMetric
 from flobc.protocol.genesis import ModelSpec
-
-if TYPE_CHECKING:
-    from typing_extensions import TypeIs
 
 
 @dataclass(frozen=True)
@@ -585,10 +580,8 @@ CAPABILITIES: Mapping[type, tuple[str, ...]] = {
 }
 """Every Protocol of this module, with the names of its members."""
 
-Capability = TypeVar("Capability")
 
-
-def has_capability(task: object, kind: type[Capability]) -> TypeIs[Capability]:
+def has_capability[Capability](task: object, kind: type[Capability]) -> TypeIs[Capability]:
     """Return whether ``task`` has all members of the Protocol ``kind``.
 
     Raises:

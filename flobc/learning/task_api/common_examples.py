@@ -7,8 +7,6 @@ chain, and stored as the model's inputs in one file beside the genesis. The gene
 They are not secret: every validator gets them, and attackers are assumed to know them.
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 import zipfile

@@ -6,8 +6,6 @@ anything, and a site even before it consents. So the genesis also has a *sketch*
 little if the tensor does, and are compared with the same tolerance (ADR 115).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

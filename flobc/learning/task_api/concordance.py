@@ -1,7 +1,5 @@
 """Count the pairs behind Harrell's C-index, for a task's metric and for a site's report (Harrell et al. 1982)."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import numpy as np

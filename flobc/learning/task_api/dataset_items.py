@@ -1,7 +1,5 @@
 """Read the items of another library's dataset, and tell their inputs from their label. This imports no such library."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """Seed the generators from which a dataset's transforms draw. This uses torch only if it is already imported."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 import sys

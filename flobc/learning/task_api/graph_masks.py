@@ -1,7 +1,5 @@
 """The masks with which PyTorch Geometric divides the nodes of one graph into training, validation and test."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

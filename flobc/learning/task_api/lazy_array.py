@@ -1,7 +1,5 @@
 """An array whose rows are read only when they are used, for data that is larger than the memory."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar

@@ -3,8 +3,6 @@
 A genesis lists each as a frozen tensor without elements. A site compares its own, so none of its values leaves it.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from itertools import product

@@ -1,7 +1,5 @@
 """The digest of a model. This module imports neither torch nor numpy, so stores and clients load quickly."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from flobc.numerics.thread_pool import for_each

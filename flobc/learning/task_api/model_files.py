@@ -4,8 +4,6 @@ A genesis lists each as a frozen tensor without elements. So parties with anothe
 folder with another file does not verify.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from pathlib import Path, PureWindowsPath

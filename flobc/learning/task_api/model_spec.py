@@ -1,7 +1,5 @@
 """Describe a task's model for the protocol, by a model spec, a vector layout and a coding of steps."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import zip_longest
 

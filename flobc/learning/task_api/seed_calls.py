@@ -4,8 +4,6 @@ None of these libraries has a hook for this. So while any thread observes, their
 under every name that a module has given them. A wrapper calls the original, and then the observer of its own thread.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 import threading

@@ -6,8 +6,6 @@ labels. This needs neither the model's outputs nor their meaning.
 This is test 1 of Ojala and Garriga 2010, without training again.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 

@@ -1,7 +1,5 @@
 """Name the shards that are too small for BatchNorm, before a training fails or loses accuracy because of them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from flobc.text.formatting import show_count

@@ -5,8 +5,6 @@ Copies are found by their contents. But a table with few values repeats rows by 
 training example about as often as a training example equals another one, so only a clear excess counts.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Hashable, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ A trainer runs each training inside ``stoppable_by``, and the task's loop asks `
 signal belongs to the calling thread, so it also reaches a loop that is wrapped by code which knows nothing of it.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ The interface uses flat float32 vectors, so a task can be written with any libra
 :class:`Task` can be trained by a federation.
 """
 
-from __future__ import annotations
-
 import copy
 import hashlib
 import logging

@@ -4,8 +4,6 @@ Processors and library versions round differently, so equal code gives unequal b
 hide that, because among many numbers one always lies at the edge between two rounded values.
 """
 
-from __future__ import annotations
-
 import numpy as np
 import numpy.typing as npt
 

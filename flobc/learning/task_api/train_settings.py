@@ -1,7 +1,5 @@
 """Settings for local training. This module imports no array library, so that the command line starts quickly."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, field, fields, replace
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The result of a backdoor test (``triggers.py``), and when it is suspicious."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

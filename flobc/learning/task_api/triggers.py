@@ -8,8 +8,6 @@ target to many examples anyway, raises no alarm.
 No result enters the chain. If it did, attackers would learn which triggers the validators know.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections import Counter

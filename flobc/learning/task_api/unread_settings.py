@@ -1,7 +1,5 @@
 """Notice that a task's own training loop does not read a setting that was asked for."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """How much a validator computes with a large model (JOINT-3, ADR 69)."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np
@@ -121,4 +119,4 @@ def choose_sample(examples: Examples, count: int, seed: int = 0) -> Indices:
         is_missing = ~np.isin(classes, labels[rows])
         added_rows = shuffled_rows[np.sort(first_positions[is_missing])[:count]]
         rows = np.concatenate([rows, added_rows])
-    return np.sort(rows)
+    return np.asarray(np.sort(rows))

@@ -1,9 +1,6 @@
 """Tune a pretrained language model on a user's own chats, and let an exported one answer."""
 
-from __future__ import annotations
-
 import hashlib
-import inspect
 import logging
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -41,6 +38,7 @@ from flobc.learning.task_api.task import DataSource, Evaluation, Examples, Indic
 from flobc.learning.tasks.export_files import read_exported_encoding
 from flobc.learning.tasks.own_data import DataTask, add_encoding
 from flobc.learning.tasks.pretrained import PretrainedModel
+from flobc.learning.user_code.signatures import read_signature
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
 from flobc.protocol.genesis import decode_genesis
 
@@ -221,7 +219,7 @@ class ChatTask(DataTask):
         # Weights that the checkpoint lacks would be random, and a masked language model would see the answers.
         if random_weights or "MaskedLM" in str(module.config.architectures):
             raise UsageError(f"{self._options.model} is not a complete model that writes text; choose one for chats.")
-        self._skips_prompts = _LOGITS_OPTION in inspect.signature(module.forward).parameters
+        self._skips_prompts = _LOGITS_OPTION in read_signature(module.forward).parameters
 
         if tuning.method != ALL_WEIGHTS:
             lora = import_library("peft").LoraConfig(

@@ -5,8 +5,6 @@ server's momentum and many rounds do the rest. A local Adam moves each coordinat
 a vote, and a site that alone has a class is outvoted.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from flobc.learning.task_api.train_settings import TrainSettings

@@ -1,7 +1,5 @@
 """Measure an exported model on all examples of a party's own table or images."""
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Read the exported file or folder of a model that was trained with ``--data``."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

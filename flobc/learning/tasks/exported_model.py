@@ -1,7 +1,5 @@
 """Compute the outputs of an exported model that was trained with ``--data``."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property

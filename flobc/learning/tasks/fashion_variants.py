@@ -13,8 +13,6 @@ Their names are ``fashion-mnist:small`` and so on.
 Feature skew and NIID-Bench are those of Li, Diao, Chen and He 2022, arXiv 2102.02079.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

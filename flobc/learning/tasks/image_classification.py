@@ -6,8 +6,6 @@ data directory.
 The three are by Alpaydin and Kaynak (UCI 1998); LeCun, Cortes and Burges (1998); and Xiao, Rasul and Vollgraf (2017).
 """
 
-from __future__ import annotations
-
 import importlib.util
 from dataclasses import replace
 from functools import partial

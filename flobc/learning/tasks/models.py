@@ -1,7 +1,5 @@
 """The models that ship with FLoBC. Models with normalisation use GroupNorm, which has no running statistics."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import torch

@@ -7,8 +7,6 @@ The model has a frozen tensor with the encoding of the data as text. The genesis
 encodes its data in another way cannot start, and an exported model says itself how to use it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace

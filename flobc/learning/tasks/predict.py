@@ -1,7 +1,5 @@
 """Predict with an exported model, which holds the encoding of its data."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """A pretrained Hugging Face model for a user's own texts or images: its inputs, its new head, and its adapter."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import cached_property

@@ -1,7 +1,5 @@
 """What the shipped tasks have in common: their data is public."""
 
-from __future__ import annotations
-
 from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.task_api.capabilities import Suggestions
 

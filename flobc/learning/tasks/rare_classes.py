@@ -1,7 +1,5 @@
 """Train and judge classifiers of data in which some classes are rare: class weights, rankings, and advice."""
 
-from __future__ import annotations
-
 import math
 import shlex
 from collections.abc import Sequence

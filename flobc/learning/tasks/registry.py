@@ -1,7 +1,5 @@
 """Find the task that ``--task`` names, either a shipped task with options or ``package.module:object``."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import sys

@@ -6,8 +6,6 @@ training are those of a no-code study, so these tasks measure its defaults.
 For example, run ``flobc run digits:sites=4,differ=classes --compare-alone``.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The loss of a no-code model of the time to an event."""
 
-from __future__ import annotations
-
 import torch
 from torch import Tensor
 from torch.nn import functional

@@ -1,7 +1,5 @@
 """Generated tasks: a small classification problem, and a vector of any size with trivial training."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ training rows give exactly the model's encoding, or if its validation examples g
 have stated. Both also confirm the division. An equal number of training examples does not, and is only a suspicion.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace

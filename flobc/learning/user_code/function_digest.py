@@ -5,8 +5,6 @@ reads. So it is the same after a restart of the notebook, as long as the cells a
 file, installed libraries count only by name.
 """
 
-from __future__ import annotations
-
 import dis
 import hashlib
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ requirements. Imports are read from the source, and nothing is executed. So the 
 the folder's path, bytecode, data files, or scripts and tests that it does not import.
 """
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import hashlib

@@ -9,8 +9,6 @@ never a reason to import anything. Only ``allow_rules`` says which code may run,
 before they are imported (CHAIN-33).
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 import re
@@ -22,6 +20,7 @@ from typing import Any
 
 from flobc.errors import UsageError, VerificationError
 from flobc.learning.user_code.importing import Code, find_code, import_current, import_object
+from flobc.learning.user_code.signatures import read_signature
 from flobc.protocol.context import Context
 from flobc.protocol.params import ChainParams, list_plugin_rules
 from flobc.protocol.plugin_rules import (
@@ -142,7 +141,7 @@ def read_arguments(
     Raises:
         UsageError: An option is unknown, repeated, missing or invalid.
     """
-    signature = inspect.signature(target)
+    signature = read_signature(target)
     parameters = dict(list(signature.parameters.items())[inputs:])
 
     values = {}

@@ -1,7 +1,5 @@
 """Find the global and enclosed values that a user's functions refer to, without running them."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Iterator

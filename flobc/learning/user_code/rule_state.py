@@ -4,8 +4,6 @@ They are one line of JSON, and then the numbers of all arrays. Unlike a pickle, 
 reading them runs no code. A rule always gets its state from these bytes, so it cannot notice a restart.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import math

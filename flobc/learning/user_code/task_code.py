@@ -3,8 +3,6 @@
 ``flobc/learning/user_code/importing.py`` says what belongs to it.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import tomllib

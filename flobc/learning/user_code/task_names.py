@@ -1,7 +1,5 @@
 """Take a task's name apart without importing any task."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

@@ -13,8 +13,6 @@ The scaled magnitudes are integers, and their squares sum to less than 2^54. So 
 ADR 45 compares this measure with published defences.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 from math import isqrt

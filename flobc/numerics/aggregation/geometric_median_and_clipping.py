@@ -12,12 +12,10 @@ products.
 NumPy's matrix product is faster.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 from math import isqrt
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 import numpy.typing as npt
@@ -32,7 +30,7 @@ _LARGE_BLOCK = 2048
 _LENGTH_BITS = 25
 _MANY_ROWS = 512
 
-Gram: TypeAlias = Int64s
+type Gram = Int64s
 """Inner products of the discounted updates, int64[n, n]."""
 
 
@@ -164,7 +162,7 @@ def _load(addresses: Int64s, discounts: Int32s, scale: np.float32, part: tuple[i
                 into[k] = np.floor((into[k] * discount + 32768.0) / DISCOUNT_ONE)
 
 
-Integers: TypeAlias = npt.NDArray[Any]
+type Integers = npt.NDArray[Any]
 """Python integers of any length: object[n, n]."""
 
 MEDIAN_STEPS = 8

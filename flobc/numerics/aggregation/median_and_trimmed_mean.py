@@ -13,8 +13,6 @@ All values are integers in a common unit per coordinate, so the results are exac
 The network is Batcher's merge exchange (Knuth, TAOCP 3, algorithm 5.2.2M).
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import NamedTuple
 

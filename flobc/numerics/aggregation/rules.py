@@ -20,8 +20,6 @@ used instead.
 Each rule also reports what it did with each update: the *share* and the *treatment* (AGG-32). Blocks contain both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial

@@ -12,8 +12,6 @@ Processes can also divide the updates among them. Each finds the peaks of its ow
 then computes a partial sum. Because these are exact too, their total has the same bytes as one sum.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

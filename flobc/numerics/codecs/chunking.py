@@ -1,7 +1,5 @@
 """Encode whole updates into chunks, and decode them again (AGG-10)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 

@@ -6,8 +6,6 @@ gives the decoded block the full length in the direction of the original. The er
 update, and mostly cancels between trainers. Vargaftik and others use this scale in DRIVE (arXiv 2105.08339).
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from flobc.numerics.codecs.quantization import LARGEST_PATTERN, MIN_PATTERN, EncoderInput, Squares

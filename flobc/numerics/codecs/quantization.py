@@ -5,13 +5,11 @@ block are below 2^(e - 127) in magnitude. So a block can hold numbers of any siz
 values always have the same encoding, and receivers reject all other bytes.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import isqrt
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -20,9 +18,9 @@ from flobc.errors import LocalProtocolError, PayloadFault
 from flobc.numerics.flat_vectors import MAX_NORM, NO_MODEL, NO_SUM, NORM_BITS, NOTHING, SMALLEST, Sum, find_fault
 from flobc.numerics.numba_support import Float32s, Int64s, array_at, get_address, kernel, view_part
 
-Squares: TypeAlias = npt.NDArray[np.uint64]
+type Squares = npt.NDArray[np.uint64]
 """Sums of squared 15-bit mantissas, uint64[chunks, 256]. Column e is the sum over all blocks with the exponent e."""
-Ranges: TypeAlias = Sequence[tuple[int, int]]
+type Ranges = Sequence[tuple[int, int]]
 """The coordinates ``[start, stop)`` of each chunk."""
 
 MIN_EXPONENT = 33

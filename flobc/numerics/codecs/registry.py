@@ -1,15 +1,11 @@
 """All codecs by name."""
 
-from __future__ import annotations
-
-from typing import TypeAlias
-
 from flobc.errors import UsageError
 from flobc.numerics.codecs.quantization import INT16, BlockCodec, Float32Codec
 from flobc.numerics.codecs.signs import SignCodec
 from flobc.numerics.codecs.sparsification import DEFAULT_SHIFT, SparseCodec
 
-Codec: TypeAlias = BlockCodec | Float32Codec | SignCodec | SparseCodec
+type Codec = BlockCodec | Float32Codec | SignCodec | SparseCodec
 
 _WITHOUT_OPTIONS = {codec.name: codec for codec in (Float32Codec(), INT16, SignCodec())}
 CODEC_NAMES = (*_WITHOUT_OPTIONS, "sparse")

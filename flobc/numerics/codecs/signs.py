@@ -11,11 +11,9 @@ Signs with error feedback are from Karimireddy, Rebjock, Stich and Jaggi (arXiv 
 (arXiv 1905.10936) apply them by blocks, and in both directions. The levels are found by Lloyd's algorithm.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 import numpy.typing as npt
@@ -33,8 +31,8 @@ from flobc.numerics.codecs.quantization import (
 from flobc.numerics.flat_vectors import Sum
 from flobc.numerics.numba_support import Float32s, Int32s, Int64s, array_at, kernel, view_part
 
-_Bytes: TypeAlias = npt.NDArray[np.uint8]
-_Words: TypeAlias = npt.NDArray[np.uint32]
+type _Bytes = npt.NDArray[np.uint8]
+type _Words = npt.NDArray[np.uint32]
 """A whole block: one word with both levels, the bitmap of the high coordinates, and that of the negative ones."""
 _widen: Any = np.int64
 """In a kernel, ``int`` keeps a narrow or unsigned type."""

@@ -14,11 +14,9 @@ Error feedback is from Stich, Cordonnier and Jaggi (arXiv 1809.07599). Top-k per
 residual is from SparseLoCo (arXiv 2508.15706). Vigna describes the encoding of positions (arXiv 1206.4300).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -37,8 +35,8 @@ from flobc.numerics.codecs.quantization import (
 from flobc.numerics.flat_vectors import Entries, Sum
 from flobc.numerics.numba_support import Float32s, Int32s, Int64s, array_at, count_trailing_zeros, kernel, view_part
 
-_Bytes: TypeAlias = npt.NDArray[np.uint8]
-_Levels: TypeAlias = tuple[float, int, int]
+type _Bytes = npt.NDArray[np.uint8]
+type _Levels = tuple[float, int, int]
 _widen: Any = np.int64
 """In a kernel, ``int`` keeps a narrow or unsigned type."""
 

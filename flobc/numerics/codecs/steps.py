@@ -6,8 +6,6 @@ parent plus this decoded step. So a node that has the parent gets the same model
 the codec has error feedback, what it left out is the chain's residual, which enters the next step.
 """
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import dataclass
 from functools import cached_property

@@ -12,8 +12,6 @@ code  meaning
 ====  ==========================================================================
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from pkgutil import resolve_name

@@ -1,7 +1,5 @@
 """Connects a Job to its own namespace. Only the Jobs that need Kubernetes import this, because the library is large."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """The genesis Job divides the data as the trainers will, so that it refuses what ``flobc run`` refuses."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import cache, partial

@@ -1,7 +1,5 @@
 """Gives a validator's new chain the last model of the chain that it continues, from the same volume."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -12,8 +12,6 @@ The ConfigMap also says how the data is divided: into one shard for each trainer
 ``flobc run`` would choose. Pods read these settings there, so a later scaling moves no example and restarts no pod.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

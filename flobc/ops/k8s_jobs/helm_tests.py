@@ -1,7 +1,5 @@
 """The checks of ``helm test``: Kafka and Redis work with a ledger's access rights, and the chain is valid."""
 
-from __future__ import annotations
-
 import os
 import uuid
 from collections.abc import Sequence

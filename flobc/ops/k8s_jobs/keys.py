@@ -1,7 +1,5 @@
 """Creates the keys of a pod's trainers in one process, because starting Python for each would take most of a minute."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

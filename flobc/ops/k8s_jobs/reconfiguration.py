@@ -8,8 +8,6 @@ A tool that ignores hooks starts all Jobs at once, together with its changes of 
 fewer validators, and ``approve_values`` scales their StatefulSets down instead (SCALE_DOWN: replicas by name, as JSON).
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """The Helm values that the Jobs need beside the chain's options. The chart passes them as JSON in VALUES."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator, Mapping

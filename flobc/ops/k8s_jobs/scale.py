@@ -1,7 +1,5 @@
 """Applies the numbers of pods in a release's values, if an outside tool otherwise owns them (``scaling: external``)."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Refuses an upgrade to a FLoBC version that cannot continue the release's chain. Every image can run this."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Once a model has converged, the backstop repeats scoring passes and cancels step
 Rounds would then differ in their work, and the test would measure the age of the chain.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import shlex

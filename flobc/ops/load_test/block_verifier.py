@@ -1,7 +1,5 @@
 """Verifies each block that a chain makes during a load test, once, so that the checks cost the same at any height."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

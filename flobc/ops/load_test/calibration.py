@@ -4,8 +4,6 @@ A synchronous round has two parts. First the trainers compute, which their metri
 block. This wait is fitted as a fixed time, plus a time for each update and one for each validator (ADR 95).
 """
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Concludes from measurements what limits a system, and how many validators its trainers need."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Sequence

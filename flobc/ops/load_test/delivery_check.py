@@ -4,8 +4,6 @@
 ``DecisionLog`` records the blocks' decisions, and finds the status of each published update.
 """
 
-from __future__ import annotations
-
 import enum
 import logging
 import math

@@ -1,7 +1,5 @@
 """Scales a local system and measures its CPU usage: the ports Scaler and UsageMeter for processes."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import time

@@ -4,8 +4,6 @@ Each step scales the system, waits until all trainers contribute, warms up, and 
 verifies that the new blocks are intact and no update was lost. Trainers stop only before the last step is verified.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import itertools
@@ -188,7 +186,7 @@ def _find_change(stored: bytes, described: Mapping[str, Any]) -> str | None:
         if stored_description["target"] != described["target"]:
             return f"target ({stored_description['target']})"
         return next((name for name in current_plan if stored_description["plan"].get(name) != current_plan[name]), None)
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         return "form (its plan.json is damaged)"
 
 

@@ -1,7 +1,5 @@
 """Uses the metrics ports of nodes: reads how long they compute, and announces the phases of a load test."""
 
-from __future__ import annotations
-
 import queue
 import threading
 import time

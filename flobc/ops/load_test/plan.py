@@ -1,7 +1,5 @@
 """Load plans: which ratios of trainers to validators are measured, how often, and for how long."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from pathlib import Path

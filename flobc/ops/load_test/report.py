@@ -3,8 +3,6 @@
 A curve is fitted to the results. It shows how many trainers saturate the system.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import math
 import statistics
@@ -12,7 +10,6 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 from flobc.chain.machine_info import describe_machine
 from flobc.errors import DataError
@@ -33,8 +30,6 @@ from flobc.report.confidence_intervals import INTERVALS, NOT_NEGATIVE, Estimate,
 from flobc.report.plots import AxisLabels, Line, Panel, draw_lines
 from flobc.report.writer import build_json, write_files
 from flobc.text.formatting import build_csv, build_table, show_count
-
-Number = TypeVar("Number", int, float)
 
 QUIET_SHARE = 0.05
 """Machines count as quiet if other processes use at most this share of their processors."""
@@ -272,7 +267,7 @@ def _build_point(plan: LoadPlan, step: LoadStep, repeats: Sequence[Measurement],
     )
 
 
-def _find_highest(values: Iterable[Number | None]) -> Number | None:
+def _find_highest[Number: (int, float)](values: Iterable[Number | None]) -> Number | None:
     return max((value for value in values if value is not None), default=None)
 
 

@@ -1,7 +1,5 @@
 """Runs a load plan: measures all repeats of all steps that are still missing, then writes the report."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from contextlib import ExitStack, closing
 from dataclasses import dataclass

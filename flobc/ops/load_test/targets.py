@@ -4,8 +4,6 @@ Measurements of targets with different names are never combined. ``validate`` ru
 all steps are possible. ``open`` connects to the system. ``usual_s`` says how long its nodes usually take to change.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager

@@ -4,8 +4,6 @@ The test is always in exactly one activity, so their durations add up to the who
 the activities to come. Each counts with the mean of its earlier durations, or else with a usual one.
 """
 
-from __future__ import annotations
-
 import enum
 import statistics
 import time

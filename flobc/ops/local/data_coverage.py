@@ -1,7 +1,5 @@
 """How much of the training data of a system on this machine has a trainer."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from flobc.adapters.filesystem.text_files import load_json

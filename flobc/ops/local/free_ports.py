@@ -4,8 +4,6 @@ Servers take seconds until they listen, so probing a port is not enough: two com
 given out in the last two minutes are recorded in a file that all processes of a user share, and are not reused.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import random
@@ -64,7 +62,7 @@ def _reservations() -> Iterator[dict[int, float]]:
             fcntl.flock(file, fcntl.LOCK_EX)
             file.seek(0)
             reserved = _read(file.read().decode(errors="replace"))
-        except (OSError, RuntimeError):  # no home directory, a full disk, or a file system without locks
+        except OSError, RuntimeError:  # no home directory, a full disk, or a file system without locks
             reserved = {}
             file = None
 

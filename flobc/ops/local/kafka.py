@@ -3,8 +3,6 @@
 It runs in Docker if there is an engine, otherwise in Java with jars that Maven downloads once per user.
 """
 
-from __future__ import annotations
-
 import base64
 import fcntl
 import os

@@ -6,8 +6,6 @@ connection and starts no thread, so a service inherits nothing but modules. Afte
 processes, as if each had been started alone.
 """
 
-from __future__ import annotations
-
 import gc
 import importlib
 import os

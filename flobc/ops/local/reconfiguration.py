@@ -4,8 +4,6 @@ The validators are always those with the lowest numbers. Every step is idempoten
 failure. A validator that leaves keeps its directory, with its key and its last seal.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Starts a Redis server on this machine for development and tests. It listens on 127.0.0.1 only."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import closing

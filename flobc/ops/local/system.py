@@ -14,8 +14,6 @@
 interrupted start left running.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import json

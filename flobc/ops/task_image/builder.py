@@ -7,8 +7,6 @@ complete, and measures the memory. Data is only mounted for the trials, so it ne
 name after the second trial has passed.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -4,8 +4,6 @@ Files are copied only if they are code or if the user names them. A task's folde
 every party gets the image.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

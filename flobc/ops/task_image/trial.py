@@ -6,8 +6,6 @@ The last line on stdout is a :class:`Measurement` as JSON. After an error, the e
 stderr says what is wrong.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import importlib
 import json

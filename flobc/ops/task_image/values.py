@@ -4,8 +4,6 @@ The measurement covers the task's library, data and activations. The copies of t
 are added by the formulas of `flobc docs sizing`.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -4,8 +4,6 @@ The state contains only the newest approval of each validator, so it cannot grow
 approvals of a quorum are equal. The log keeps all earlier ones.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError

@@ -9,8 +9,6 @@ Members are limited too. Most kinds of records are valid only once for each vali
 an *allowance* for each round. Only valid records use it up, so neither a forgery nor a copy can.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal

@@ -5,8 +5,6 @@ ballot names a list by this digest, and an update by its place in the list. So a
 the list does not exist, the vote counts for nothing.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence

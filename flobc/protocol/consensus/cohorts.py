@@ -8,8 +8,6 @@ cohort. If the open round cannot succeed without it, the round closes without a 
 records keys.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError
@@ -160,4 +158,4 @@ def _compute_exponents(exponents: tuple[int, ...], body: Body) -> tuple[int, ...
         change = decode_peak(peak) if has_step else min(decode_peak(peak), 0)
         return max(-MAX_EXPONENT, min(exponent + change, MAX_EXPONENT))
 
-    return tuple(map(follow, exponents, body.unmasking.peaks))
+    return tuple(map(follow, exponents, body.unmasking.peaks, strict=False))

@@ -8,8 +8,6 @@ trainer's own signed leave does, or a fault of its own, or a plan.
 Newcomers are not due, or anyone who may join could stop the chain by doing nothing. ADR 105 explains the design.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from flobc.protocol.consensus.trainer_entry import TrainerEntry

@@ -6,8 +6,6 @@ validator confirms all requests up to a number with one small record. The state 
 it cannot grow without limit.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import replace
 

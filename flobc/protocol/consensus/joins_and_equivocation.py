@@ -10,8 +10,6 @@ Theory of operation: a ``Join`` record adds a trainer if the chain's admission m
 All checks use only the log and the signed bytes, so all nodes get the same result.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError

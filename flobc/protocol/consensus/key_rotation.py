@@ -11,8 +11,6 @@ The *recipients* of an update are the validators and the incoming validators at 
 cannot read earlier updates, and a validator that has left cannot read later ones.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError

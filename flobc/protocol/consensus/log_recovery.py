@@ -19,8 +19,6 @@ valid. The other pieces carry the body and the core state, which are decoded onc
 chain continues only if the operators of a quorum have connected their validators to the new log.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import hashlib
 from collections.abc import Iterator, Sequence
@@ -286,7 +284,7 @@ def apply_recovery_piece(state: ChainState, piece: RecoveryPiece) -> ChainState:
 
     try:
         return _continue_from(state, attempt, decode(RoundContent, b"".join(pieces)))
-    except (RemoteProtocolError, VerificationError):
+    except RemoteProtocolError, VerificationError:
         # The sender has signed false content. The record is still accepted, and ends the attempt. Rejecting it would
         # leave the state unchanged, so the content would be decoded again for each copy of the record.
         return _store_attempt(state, piece, replace(attempt, pieces=None))

@@ -11,8 +11,6 @@ So the validators' losses are also added up. A step that lowers this *total* is 
 validator can claim any gain. So the others bound what it may cost them, over the whole life of the chain.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from flobc.protocol.blocks import Backstop, ScoringPass

@@ -1,7 +1,5 @@
 """Which names the state has given, and how a plan adds to them (CHAIN-51, CHAIN-52)."""
 
-from __future__ import annotations
-
 from flobc.protocol.configuration import Plan
 from flobc.protocol.consensus.state import CoreState
 from flobc.protocol.genesis import Genesis

@@ -11,8 +11,6 @@ limits on the other trainers' weights and norms still count them.
 ADR 46 explains the design. A suspicion that a member can refute comes from SWIM (Das, Gupta and Motivala, DSN 2002).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 

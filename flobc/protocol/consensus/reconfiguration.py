@@ -17,11 +17,8 @@ never decide the same height. ADR 9 has the full argument.
 The design follows the change of validators in CometBFT, and etcd's members that catch up before they vote.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import replace
-from typing import TypeVar
 
 from flobc.errors import RemoteProtocolError, UsageError
 from flobc.protocol.configuration import MAX_RECONFIGURATIONS, Plan
@@ -44,8 +41,6 @@ from flobc.protocol.params import ChainParams
 from flobc.protocol.sync_schemes import get_oldest_base
 from flobc.protocol.trust_policies import carry
 from flobc.protocol.update_protection import validate_protection_change
-
-T = TypeVar("T")
 
 MAX_WAITING_BLOCKS = 16
 """A confirmed plan waits at most this many blocks for updates that the incoming validators cannot read."""
@@ -306,6 +301,6 @@ def carry_out(state: ChainState, scheduled: ScheduledPlan, core: CoreState) -> C
     )
 
 
-def _restrict(by_validator: Mapping[bytes, T], validators: Collection[bytes]) -> dict[bytes, T]:
+def _restrict[T](by_validator: Mapping[bytes, T], validators: Collection[bytes]) -> dict[bytes, T]:
     """Return only the entries of these validators."""
     return {key: value for key, value in by_validator.items() if key in validators}

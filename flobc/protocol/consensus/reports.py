@@ -8,8 +8,6 @@ No liar may choose which models are measured either. A round could close with it
 round then waits for the other validators.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

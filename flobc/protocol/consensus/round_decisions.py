@@ -19,8 +19,6 @@ integers and in the order of the log, so all validators get the same header. If 
 lie, they cannot move a median outside the range of the honest votes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 

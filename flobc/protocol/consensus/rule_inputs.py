@@ -1,7 +1,5 @@
 """Describe updates and trainers for the context of a rule (CHAIN-48)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 

@@ -10,8 +10,6 @@ A pass waits for all validators, or the fastest ones would decide. If a quorum h
 missing validators are *absent*. No pass waits for them until they write again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 

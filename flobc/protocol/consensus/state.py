@@ -15,8 +15,6 @@ computed the same one, so a block is certified only if a quorum agrees on the en
 transition returns a new state, and a rejected record leaves the old one as it was.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import hashlib

@@ -24,8 +24,6 @@ readys and seals count, because the old validators certify it while the next rou
 :data:`TRANSITIONS` lists what each kind of record does. docs/concepts/how-it-works.md draws it.
 """
 
-from __future__ import annotations
-
 import enum
 import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping

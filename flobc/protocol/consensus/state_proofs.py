@@ -7,8 +7,6 @@ The *summary* has the tree's root, and the fields of the state that are not by t
 Proofs of absence by the next key come from DNSSEC (RFC 4034, section 4).
 """
 
-from __future__ import annotations
-
 import bisect
 from collections import defaultdict
 from collections.abc import Collection, Iterable

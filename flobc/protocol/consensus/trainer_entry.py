@@ -1,7 +1,5 @@
 """What the chain's state contains about one trainer."""
 
-from __future__ import annotations
-
 import dataclasses
 
 from flobc.protocol.encoding import I64, U32, U64

@@ -16,8 +16,6 @@ can take a place in it (``due_trainers.py``).
 The share of drawn trainers is the C of FedAvg (McMahan and others, AISTATS 2017, arXiv 1602.05629, algorithm 1).
 """
 
-from __future__ import annotations
-
 import bisect
 import hashlib
 from collections.abc import Collection, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Turn a round's scores into evidence, and hand it to the trust policy (JOINT-7, ROUND-12)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

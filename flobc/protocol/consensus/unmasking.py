@@ -11,8 +11,6 @@ With a quorum of shares, the seeds enter the block's body, and the passes of ``s
 do not come in time, or do not remove the masks, the round closes without a step.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The weights of a round's accepted updates, and the factors that shorten long ones (AGG-W2, AGG-W10)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 

@@ -10,8 +10,6 @@ ones are skipped. The checks use only the log and the signed bytes, so every nod
 payloads.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError

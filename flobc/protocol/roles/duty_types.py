@@ -4,8 +4,6 @@ Duties are never stored. They are derived again from the state whenever it chang
 duty to publish it disappears. So a restart neither loses nor repeats a duty.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from flobc.protocol.blocks import Header

@@ -5,8 +5,6 @@ these validators, and that block names the reconfiguration before it. So the cli
 to one that it knows, and then checks them from the oldest on. It needs no other block between them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

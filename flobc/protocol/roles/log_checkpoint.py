@@ -10,8 +10,6 @@ Therefore a node does not act before it has read the log up to the next certifie
 hands out checkpoints whose next block is certified.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import hashlib

@@ -11,8 +11,6 @@ the node checks at once instead of waiting. If its reading is then confirmed, it
 broker shows it another log than the others, or validators have sealed different headers.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter
 from collections.abc import Mapping

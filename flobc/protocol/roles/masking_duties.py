@@ -5,8 +5,6 @@ on either. A masking key exists only in the memory of one process, and beside it
 that starts again has a new key, and takes no part in the rounds of the old one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 

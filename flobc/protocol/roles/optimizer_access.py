@@ -8,8 +8,6 @@ The step does not allow this, because it has as few magnitudes itself.
 The state of a plug-in rule can hold whole updates, so it is private with every codec.
 """
 
-from __future__ import annotations
-
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.encoding import tagged

@@ -1,7 +1,5 @@
 """When a validator announces a reading key, deletes old private keys, and forgets updates (PRIV-7, PRIV-10)."""
 
-from __future__ import annotations
-
 from flobc.protocol.consensus.erasure import compute_requests_digest, find_due_request
 from flobc.protocol.consensus.key_rotation import MAX_READING_KEYS, get_next_number
 from flobc.protocol.consensus.state import ChainState

@@ -1,7 +1,5 @@
 """The trainer's duties: join, train from the newest certified model, and publish a bounded number of updates."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 

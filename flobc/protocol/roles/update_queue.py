@@ -5,8 +5,6 @@ at each event would take time with the square of their number. Only a change of 
 queue look at all of its own.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable
 

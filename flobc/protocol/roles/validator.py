@@ -13,8 +13,6 @@ A node whose key is not in force only follows the log. If a scheduled plan adds 
 announces a reading key and confirms the plan, but it does not vote yet (CHAIN-15).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from itertools import islice, zip_longest

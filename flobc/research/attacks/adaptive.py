@@ -1,7 +1,5 @@
 """Attacks by trainers that know the chain's rules. A search chooses their options (`flobc docs attack-search`)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass

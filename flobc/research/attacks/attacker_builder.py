@@ -1,7 +1,5 @@
 """Dishonest trainers. Each is an honest trainer with other examples and another ``UpdateMaker``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ An attack is written ``NAME:key=value,key=value@SHARE``, for instance ``silent@0
 dataclass and enter it in ``VALIDATOR_ATTACKS``. The fields of the dataclass are the options of the attack.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """Attacks by trainers that know all honest updates. They make the forged update look like an honest one."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from statistics import NormalDist
 from typing import ClassVar

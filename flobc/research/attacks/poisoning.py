@@ -1,11 +1,9 @@
 """Attacks that change a trainer's own examples or update. They need no data of other trainers."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 import numpy as np
 import numpy.typing as npt
@@ -15,8 +13,6 @@ from flobc.learning.task_api.task import Examples, TrainSettings, Vector, map_ar
 from flobc.numerics.flat_vectors import Layout
 from flobc.protocol.context import Context
 from flobc.research.attacks.search_space import SearchRange, SearchSpace
-
-A = TypeVar("A", bound="Attack")
 
 
 class AttackContext(Context):
@@ -124,7 +120,7 @@ class Attack:
         return context.delta
 
 
-def with_claim(attack: A, claim: float) -> A:
+def with_claim[A: Attack](attack: A, claim: float) -> A:
     """Return a copy of an attack with another ``claim``."""
     claiming = copy.copy(attack)
     object.__setattr__(claiming, "claim", claim)  # the attack may be a frozen dataclass

@@ -1,11 +1,8 @@
 """The shipped attacks of trainers by name, and how a name becomes an attack of trainers or validators."""
 
-from __future__ import annotations
-
 import inspect
 import math
 from collections.abc import Collection, Mapping, Sequence
-from typing import TypeVar
 
 from flobc.config.attack_notation import AttackSpec, choose_attackers, split_share, validate_counts
 from flobc.config.run_parameters import ResolvedSettings
@@ -18,6 +15,7 @@ from flobc.learning.user_code.plugins import (
     require_code,
     split_arguments,
 )
+from flobc.learning.user_code.signatures import read_signature
 from flobc.research.attacks.adaptive import Adaptive, FalseStatistics
 from flobc.research.attacks.byzantine_validators import VALIDATOR_ATTACKS, ValidatorAttack
 from flobc.research.attacks.omniscient import Copycat, FreeRider, InnerProduct, LittleIsEnough, MinMax
@@ -37,8 +35,6 @@ from flobc.research.attacks.poisoning import (
     Zero,
     with_claim,
 )
-
-A = TypeVar("A")
 
 ATTACKS: dict[str, type[Attack]] = {
     "gaussian": Gaussian,
@@ -78,7 +74,7 @@ def parse_attack(text: str) -> AttackSpec[Attack]:
     name, attack_class, options = find_attack(spec.attack, ATTACKS, Attack, "attack")
     option_texts = options.split(",")
     claim_options = [part for part in option_texts if part.partition("=")[0] == "claim"]
-    if not claim_options or "claim" in inspect.signature(attack_class).parameters:
+    if not claim_options or "claim" in read_signature(attack_class).parameters:
         return parse_spec(text, ATTACKS, Attack, "attack")
 
     # The constructor does not take ``claim``, so build the attack from the other options, and set it afterwards.
@@ -133,7 +129,7 @@ def build_attacks(settings: ResolvedSettings, sites: Sequence[str] = ()) -> dict
     return choose_attackers(read_attacks(settings), settings.trainers, "trainer", sites)
 
 
-def parse_spec(text: str, shipped: Mapping[str, type[A]], base: type[A], what: str) -> AttackSpec[A]:
+def parse_spec[A](text: str, shipped: Mapping[str, type[A]], base: type[A], what: str) -> AttackSpec[A]:
     """Build an attack from its text.
 
     Args:
@@ -153,7 +149,7 @@ def parse_spec(text: str, shipped: Mapping[str, type[A]], base: type[A], what: s
     return AttackSpec(attack_class(**arguments), spec.fraction, spec.names)
 
 
-def find_attack(text: str, shipped: Mapping[str, type[A]], base: type[A], what: str) -> tuple[str, type[A], str]:
+def find_attack[A](text: str, shipped: Mapping[str, type[A]], base: type[A], what: str) -> tuple[str, type[A], str]:
     """Find the class that a text names, and import it if it is a plug-in.
 
     Args:

@@ -1,7 +1,5 @@
 """How an attack declares the values that a search for the worst case tries (`flobc docs attack-search`)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 

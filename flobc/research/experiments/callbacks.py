@@ -1,7 +1,5 @@
 """Callbacks for the progress of an experiment."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:  # this import loads torch, which the command line's help must not

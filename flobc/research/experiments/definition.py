@@ -1,7 +1,5 @@
 """The definition of an experiment as a tree of pydantic models: simulations, measures, charts and claims."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The measures of experiments. A measure computes one number from a trial's record."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import math

@@ -1,7 +1,5 @@
 """Write an experiment's report: the answer, tables, charts, claims with verdicts, and how to repeat it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path

@@ -6,8 +6,6 @@ same bits everywhere, and so does the digest of a good rule. A check can find a 
 none: one machine can imitate only older processors of its own family.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

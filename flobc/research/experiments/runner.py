@@ -1,7 +1,5 @@
 """Run an experiment: compute the trials that have no result yet, store them, and write the report."""
 
-from __future__ import annotations
-
 import dataclasses
 import fnmatch
 import shlex

@@ -1,7 +1,5 @@
 """Compute means with confidence intervals, curves and verdicts from the results of trials."""
 
-from __future__ import annotations
-
 import bisect
 import math
 import statistics

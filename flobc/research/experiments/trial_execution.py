@@ -7,8 +7,6 @@ Importing this module must not start a thread or compute gradients, because both
 later.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 import traceback
@@ -53,9 +51,7 @@ class FailedTrial:
 EndedTrial = FinishedTrial | FailedTrial
 
 
-def run_locally(
-    trials: Sequence[Trial], workers: int, data_directory: Path | None
-) -> Generator[EndedTrial, None, None]:
+def run_locally(trials: Sequence[Trial], workers: int, data_directory: Path | None) -> Generator[EndedTrial]:
     """Run ``workers`` trials at a time, and yield each when it ends. Closing the generator stops all processes."""
     waiting_trials = list(reversed(trials))
     running_trials: dict[Future[EndedTrial], tuple[Trial, ProcessPool]] = {}
@@ -74,9 +70,7 @@ def run_locally(
             pool.kill()
 
 
-def run_on_executor(
-    trials: Sequence[Trial], executor: Executor, data_directory: Path | None
-) -> Generator[EndedTrial, None, None]:
+def run_on_executor(trials: Sequence[Trial], executor: Executor, data_directory: Path | None) -> Generator[EndedTrial]:
     """Submit all trials, and yield each when it ends. Closing the generator cancels those that have not started.
 
     Raises:

@@ -6,8 +6,6 @@
     DIR/trials/            results             DIR/failures.jsonl   trials that failed, with the reason
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import hashlib

@@ -8,8 +8,6 @@ costs them no place in a round, and makes rounds longer only under a scheme that
 This is the omniscient adversary of Blanchard and others, NeurIPS 2017 (arXiv 1703.02757), section 2.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial

@@ -1,7 +1,5 @@
 """Compute when each node joins, leaves, crashes and returns, and when a partition cuts it off from the servers."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from dataclasses import dataclass

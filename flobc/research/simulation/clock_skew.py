@@ -1,15 +1,10 @@
 """The clock of a simulated node."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
-from typing import TypeVar
 
 from flobc.ports.scheduler import Scheduler
 from flobc.protocol.parameter_fields import PPM
-
-T = TypeVar("T")
 
 
 class NodeClock:
@@ -39,7 +34,7 @@ class NodeClock:
         now_ms = self._simulation.now_ms
         return max(0, now_ms + now_ms * self._drift_ppm // PPM + self._offset_ms)
 
-    def submit(self, kind: str, work: Callable[[], T], duration_ms: int, done: Callable[[T], None]) -> None:
+    def submit[T](self, kind: str, work: Callable[[], T], duration_ms: int, done: Callable[[T], None]) -> None:
         """Schedule ``work``. It takes ``duration_ms`` of true time, whatever this node's clock shows."""
         self.jobs[kind] += 1
 

@@ -1,7 +1,5 @@
 """Refuse an experiment that cannot run as asked, and say where a finished one differs from its settings (ADR 90)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from flobc.config.attack_notation import split_share

@@ -1,7 +1,5 @@
 """Draw random values and random nodes. The same seed and labels always give the same draw."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from statistics import NormalDist

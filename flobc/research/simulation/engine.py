@@ -11,8 +11,6 @@ The network is perfect here: every validator sees the end of the log at once. ``
 a network between the nodes, and lets them crash, lag and lie.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 from collections import Counter

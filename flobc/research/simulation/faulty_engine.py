@@ -6,8 +6,6 @@ gives the same chain. Nodes run the same code as in the services and do not know
 decides only when messages arrive and which nodes run.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 from concurrent.futures import Future

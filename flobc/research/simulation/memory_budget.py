@@ -1,7 +1,5 @@
 """Runs of models that would need too much memory: updates are kept in files, and fewer trainers train at once."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import logging

@@ -7,8 +7,6 @@ Like Kafka's clients, nodes resend lost messages and keep the order of records w
 for good, and a delayed message also delays later ones with its key.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Which nodes of a run attack, and which are slow. This needs the data, because users may name them by their sites."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from flobc.config.attack_notation import choose_attackers, name_attackers

@@ -1,7 +1,5 @@
 """Collect what a run knows beyond its blocks: times, test results, and the updates that no block decides."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Write the results of a scenario: results.json, results.csv and trainers.csv."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The result of a run: its history and updates as rows for a table, its model, and its verification."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence

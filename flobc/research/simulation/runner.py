@@ -1,7 +1,5 @@
 """Start or resume a run in one process: the function behind ``flobc run`` and ``from flobc import run``."""
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 import secrets

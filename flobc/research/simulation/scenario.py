@@ -4,8 +4,6 @@ Missing keys keep their defaults. The keys of ``run`` and ``training`` are the d
 (flobc/config/parameters.py); their defaults come from the preset and the task.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """Load a scenario from a file and check it. Every error names file, line and key."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from collections.abc import Mapping

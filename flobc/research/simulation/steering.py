@@ -1,7 +1,5 @@
 """Let the validators of one process approve plans, so that a resumed run can train with other settings (CHAIN-34)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from flobc.config.parameters import PARAMETERS

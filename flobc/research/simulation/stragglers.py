@@ -1,7 +1,5 @@
 """How long each trainer needs for a training, and which trainers are stragglers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from flobc.config.attack_notation import find_node

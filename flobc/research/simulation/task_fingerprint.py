@@ -4,8 +4,6 @@ The code of an object cannot be delimited: it reads closures, globals and files.
 task computes from the first model. This costs as much as a validator's work in one round, and one test.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from dataclasses import replace

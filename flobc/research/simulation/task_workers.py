@@ -8,8 +8,6 @@ of the task itself.
 Each worker builds its own task; see ``TaskInProcesses``.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import pickle
@@ -18,7 +16,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import wait
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import cloudpickle  # type: ignore[import-untyped]
 
@@ -48,7 +46,6 @@ This saves a sixth of a round's time.
 _STOP_POLL_S = 0.01
 """A worker learns of a stop at most this late. Steps that are worth stopping take longer."""
 
-T = TypeVar("T")
 
 _worker_task: Task
 """In a worker process: its task."""
@@ -140,7 +137,7 @@ class TaskInProcesses(RemoteTraining):
         """End all worker processes."""
         self._pool.kill()
 
-    def _call_in_worker(self, work: Callable[..., T], *arguments: Any) -> T:
+    def _call_in_worker[T](self, work: Callable[..., T], *arguments: Any) -> T:
         result: T = self._pool.call(_call_with_task, work, cloudpickle.dumps(arguments))
         return result
 
@@ -174,5 +171,5 @@ def _initialize_worker(pickled_builder: bytes) -> None:
     renew_default_generators()
 
 
-def _call_with_task(work: Callable[..., T], pickled_arguments: bytes) -> T:
+def _call_with_task[T](work: Callable[..., T], pickled_arguments: bytes) -> T:
     return work(_worker_task, *pickle.loads(pickled_arguments))

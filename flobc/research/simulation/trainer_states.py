@@ -1,7 +1,5 @@
 """The states that the trainers of one process keep for themselves."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable
 from functools import partial

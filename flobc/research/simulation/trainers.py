@@ -1,12 +1,10 @@
 """Simulated trainers. Only awake trainers are in memory. Several models are trained together if this is faster."""
 
-from __future__ import annotations
-
 import functools
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from flobc.learning.task_api.calls import prefers_many
 from flobc.learning.task_api.capabilities import ProcessTask, has_capability
@@ -26,8 +24,6 @@ from flobc.protocol.parameter_fields import divide_up
 from flobc.research.simulation.attacker_knowledge import Adversary, WaitingAttacker
 from flobc.research.simulation.clock_skew import NodeClock
 from flobc.research.simulation.stragglers import Speeds
-
-R = TypeVar("R")
 
 MAX_BLOCK_FLOATS = 1 << 25
 """Largest number of values in the trained models that are in memory at a time (128 MiB).
@@ -103,7 +99,7 @@ class TrainingPool:
         self._pass_size = min(MAX_PASS_MODELS, max(2, MAX_PASS_FLOATS // model_size))
         self._block_size = max(self._pass_size, MAX_BLOCK_FLOATS // model_size)
 
-    def add(
+    def add[R](
         self,
         training: Training,
         duration_ms: int,
@@ -243,7 +239,7 @@ def _do_nothing() -> None:
     pass
 
 
-def _finish_with_steps(finish: Finish[R], base: Vector, trained: TrainedUpdate) -> tuple[R, int]:
+def _finish_with_steps[R](finish: Finish[R], base: Vector, trained: TrainedUpdate) -> tuple[R, int]:
     return finish(base, trained), trained.steps
 
 
@@ -398,7 +394,7 @@ class _AwakeTrainer(Follower):
             self._trainers.ask_to_join(self._index, record)
         return False
 
-    def train(self, training: Training, finish: Finish[R], done: Callable[[R | None], None]) -> None:
+    def train[R](self, training: Training, finish: Finish[R], done: Callable[[R | None], None]) -> None:
         """Add a training to the pool of all trainers, with a randomly drawn duration.
 
         Args:
@@ -435,7 +431,7 @@ class _AwakeTrainer(Follower):
     def _is_running(self) -> bool:
         return self.clock.is_running
 
-    def _hand_to_adversary(
+    def _hand_to_adversary[R](
         self,
         training: Training,
         finish: Finish[R],

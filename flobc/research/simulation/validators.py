@@ -1,7 +1,5 @@
 """A simulated validator: the same code as in the service, but with a simulated network instead of Kafka."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Give a run on several parties' data the results page of a study, from the same code."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path

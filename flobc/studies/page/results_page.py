@@ -3,8 +3,6 @@
 This module can be imported without the extra ``results``, so that ``flobc verify`` can say what it could not check.
 """
 
-from __future__ import annotations
-
 import base64
 from importlib.resources import files
 from pathlib import Path

@@ -4,8 +4,6 @@ A verifier draws them again and compares the bytes (RESULTS-13), so no plotting 
 All lengths are in points, from the top left corner.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Count and describe the patients of a site: their flow, and table 1 (RESULTS-3, RESULTS-6)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from math import floor, log10, sqrt

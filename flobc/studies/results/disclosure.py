@@ -7,8 +7,6 @@ reader could solve them. Table 1 describes all patients, whichever rows were mea
 there. This is a threshold rule, and no differential privacy.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 

@@ -5,8 +5,6 @@ the site goes by its data: a code is discrete even if it is declared a number, a
 moves the predictions.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 

@@ -7,8 +7,6 @@ are the differences of the influences, so two models on the same rows get a pair
 All arrays have the shape (N,). A statistic that the rows do not define has the value NaN.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import Any

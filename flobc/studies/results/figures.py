@@ -6,8 +6,6 @@ assumption of the results page is checked here.
 The code calls them *figures*, like the field of a signed report, whose name is part of a stored format.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import Annotated, Literal, Self
 

@@ -1,7 +1,5 @@
 """Measure a site's statistics. Their counts are exact, so they must pass ``disclosure.release``."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace

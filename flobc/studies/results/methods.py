@@ -1,7 +1,5 @@
 """Write the methods of a study from the facts of its chain and its schema."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from flobc.analysis.site_remarks import list_site_remarks, read_bodies

@@ -9,8 +9,6 @@ set is its number of patients in each. Sketches add and subtract as the sets do,
 This is the query auditing of Chin and Özsoyoglu 1982, on one row of the sketch of Cormode and Muthukrishnan 2005.
 """
 
-from __future__ import annotations
-
 import base64
 import zlib
 from collections import Counter, defaultdict

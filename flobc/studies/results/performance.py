@@ -1,7 +1,5 @@
 """Measure the discrimination and calibration of a model on one site's patients (RESULTS-7 to RESULTS-9)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -402,5 +400,5 @@ class OwnMetric:
             return self._task.evaluate(vector, examples).loss
         try:
             return evaluate_with_metric(self._task, vector, examples, self._name)[1]
-        except (UsageError, DataError):  # a sample may lack a class that the metric needs
+        except UsageError, DataError:  # a sample may lack a class that the metric needs
             return math.nan

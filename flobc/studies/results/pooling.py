@@ -5,8 +5,6 @@ their mean, weighted by patients, and its interval holds however much they diffe
 much they differ, and what to expect at other sites. With few sites its intervals are very wide, as they should be.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -206,7 +204,7 @@ def fit_random_effects(estimates: Sequence[Estimate], scale: Scale) -> RandomEff
         weights, _, squares = weigh(between_variance)
         return float(squares - np.log(weights).sum() + np.log(weights.sum()))
 
-    between_variance = _minimise(compute_deviance, np.ptp(values) ** 2)
+    between_variance = _minimise(compute_deviance, float(np.ptp(values)) ** 2)
     weights, mean, squares = weigh(between_variance)
     # The variance of the mean, by Hartung and Knapp. Its factor is at least 1, so that sites that agree by chance do
     # not get a narrower interval than their own errors allow.

@@ -3,8 +3,6 @@
 Further digits say nothing about the model or the population, but much about single patients.
 """
 
-from __future__ import annotations
-
 import math
 
 from flobc.studies.results.figures import Estimate, Metric, Performance

@@ -1,7 +1,5 @@
 """Arrange the sites' performance for the page, and say what it means (RESULTS-10 to RESULTS-12, RESULTS-16)."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Iterator

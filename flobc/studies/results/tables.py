@@ -1,7 +1,5 @@
 """Build the tables of a results page, from which both its HTML and its CSV files are written (RESULTS-11)."""
 
-from __future__ import annotations
-
 import csv
 import io
 import math

@@ -1,7 +1,5 @@
 """The entries of ``hosts`` in a site's policy: ``HOST`` or ``*.DOMAIN``, each with an optional ``:PORT``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -8,8 +8,6 @@ The board's operator can drop, repeat and reorder records, differently for each 
 what there is to decide. What protects the site is in its own state (``consent.py``).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """What a site finds when it tries a study on its data, before it consents (STUDY-18)."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field

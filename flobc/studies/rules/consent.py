@@ -8,15 +8,13 @@ state, so a site that is killed at any point repeats the same bytes.
 A consent needs an approval, by a steward or by a rule, and a check of the data. The caller checks ``list_to_check``.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from itertools import count
 from math import fsum, inf, sqrt
-from typing import ClassVar, Literal, TypeVar
+from typing import ClassVar, Literal
 
 from flobc.errors import DataError
 from flobc.learning.privacy.accountant import compute_epsilon, count_affordable, get_epsilon
@@ -61,7 +59,6 @@ LONG_HOLD_S = 24 * 3600
 MAX_MEASURED_MODELS = 4
 """Each model's metrics are further equations for the same patients. ADR 86 has what they reveal together."""
 
-Statement = TypeVar("Statement", Report, Status)
 
 Wait = Literal["steward", "check", "turn"]
 """What an unanswered study waits for. Its turn comes with a free slot, after the earlier studies of its series."""
@@ -140,7 +137,7 @@ class Participation:
         """Whether the study has started here, in this release's protocol version."""
         return self.proof is not None and is_current_protocol(self.protocol)
 
-    def name_start(self, body: Statement) -> Statement:
+    def name_start[Statement: (Report, Status)](self, body: Statement) -> Statement:
         """Return a report or status as the site signs it: with the Start that it has used, if any (STUDY-30)."""
         return body if self.proof is None else replace(body, start=self.proof.start.digest)
 

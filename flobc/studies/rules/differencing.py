@@ -4,8 +4,6 @@ If the included patients or their outcomes differ by few from what earlier repor
 Any other part of the report that does, such as one column of table 1, is withheld whatever the steward decides.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from hashlib import sha256

@@ -11,8 +11,6 @@ counts and results     ``build_report``, without what ``differencing`` finds too
 =====================  ==========================================================================================
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 

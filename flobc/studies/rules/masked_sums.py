@@ -9,8 +9,6 @@ one of them is masked, unless they are equal in all of this.
 So and others (AAAI 2023, arXiv 2106.03328) describe the attack on sums with changing members.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from hashlib import sha256
 

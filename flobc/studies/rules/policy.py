@@ -1,7 +1,5 @@
 """A site's own file: its slots, its data sets with their budgets, and its rules of standing consent (STUDY-9)."""
 
-from __future__ import annotations
-
 import functools
 import json
 from os.path import normpath
@@ -119,7 +117,7 @@ def has_unusual_codes(schema: bytes) -> bool:
     """
     try:
         encoding = read_encoding(json.loads(schema), "The schema")
-    except (DataError, ValueError, RecursionError):  # there is none, or the site's check refuses it
+    except DataError, ValueError, RecursionError:  # there is none, or the site's check refuses it
         return False
     return not all(map(has_usual_codes, (encoding.label.column, *encoding.columns)))
 

@@ -4,8 +4,6 @@ Each heartbeat has a random nonce, and repeats the nonces that its site has hear
 site's nonces was signed after this site drew it. So a replay proves nothing new, and no two clocks are compared.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections import Counter
 from dataclasses import dataclass, replace
@@ -119,7 +117,7 @@ class Presence:
                 return
             self._count_arrival(record.site, len(federation.newest.cards), now_s)
             heartbeat = decode_body(Heartbeat, record)
-        except (RemoteProtocolError, DataError):
+        except RemoteProtocolError, DataError:
             return
 
         if record.site != self._identity.public_key:

@@ -1,7 +1,5 @@
 """Decide whether a study's models are recomputed from their updates, and say who has done so (STUDY-23)."""
 
-from __future__ import annotations
-
 from flobc.learning.task_api.model_spec import count_encoded_bytes
 from flobc.studies.rules.reports import Outcome
 from flobc.study_proof.records import Proposal

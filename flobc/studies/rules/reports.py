@@ -1,7 +1,5 @@
 """What the sites have signed about the end of a study: their reports and their final statuses (STUDY-21)."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Mapping

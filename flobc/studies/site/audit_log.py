@@ -4,8 +4,6 @@ The site writes an entry durably before it publishes. So the log may have someth
 leaves that it lacks.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

@@ -5,8 +5,6 @@ these never become common. Other examples do only if the proposer says so: even 
 private rows.
 """
 
-from __future__ import annotations
-
 import io
 import logging
 import zipfile

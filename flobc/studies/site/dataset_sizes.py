@@ -3,8 +3,6 @@
 Only commands count, on their user's own account. The running site holds the signing key, so it parses no data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
@@ -37,7 +35,7 @@ def measure_size(path: Path) -> int:
         from flobc.learning.data.loader import count_examples  # noqa: PLC0415 - a site can do without the extra data
 
         return round_size(count_examples(path))
-    except (UsageError, OSError, ImportError):  # a volume of a cluster, or a format that only a study's code reads
+    except UsageError, OSError, ImportError:  # a volume of a cluster, or a format that only a study's code reads
         return 0
 
 

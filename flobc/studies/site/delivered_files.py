@@ -1,7 +1,5 @@
 """The model and the chain that a finished study leaves, at a site and in an export."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import closing
 from dataclasses import dataclass, field

@@ -12,8 +12,6 @@
 The policy and the secrets are also values of the site's Helm chart.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 from collections.abc import Iterable, Mapping
@@ -21,7 +19,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TypeVar
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.key_files import create_private_file
@@ -36,8 +33,6 @@ from flobc.studies.rules.consent import SiteState, list_trainings
 from flobc.studies.rules.policy import SitePolicy, parse_policy
 from flobc.study_proof.documents import decode_document, encode_document, explaining, validate_names
 from flobc.study_proof.federation import Card, FederationFile, build_card, create_certificate, create_tls_key
-
-T = TypeVar("T")
 
 POLICY = "site.yaml"
 SECRETS = "secrets.json"
@@ -267,7 +262,7 @@ def save_card(root: Path, card: Card) -> None:
     write_atomically(get_card_path(root, card.name), [encode_document(card)])
 
 
-def load_document(cls: type[T], path: Path) -> T:
+def load_document[T](cls: type[T], path: Path) -> T:
     """Return the unchecked card or federation file that a user has named.
 
     Raises:

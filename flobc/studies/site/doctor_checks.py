@@ -1,7 +1,5 @@
 """The findings of ``flobc doctor`` about a site. They come from its overview, so they need none of its secrets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

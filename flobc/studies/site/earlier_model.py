@@ -1,7 +1,5 @@
 """The model from which a proposal starts, with the task that goes with it (STUDY-19)."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

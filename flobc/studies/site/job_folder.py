@@ -8,8 +8,6 @@
     input/models/       its first vectors
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil
@@ -88,7 +86,7 @@ class JobFolder:
         try:
             data = read_regular(self.work / CHECK, _MAX_CHECK_BYTES)
             return None if data is None else Check.model_validate_json(data)
-        except (DataError, OSError, ValidationError):  # the study's code may have put anything there
+        except DataError, OSError, ValidationError:  # the study's code may have put anything there
             return build_failure("The file with the check's findings is damaged or too large.")
 
     def remove(self) -> None:

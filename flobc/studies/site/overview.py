@@ -1,7 +1,5 @@
 """The file in which a site tells its commands, and ``flobc doctor``, what it knows. It holds no secret."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from math import isfinite

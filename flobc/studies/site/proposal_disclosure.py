@@ -10,8 +10,6 @@ and of its encoding. A digest hides nothing that can be guessed. So:
 - Common examples are whole rows, so they never come from the site's data (:mod:`~flobc.studies.site.common_examples`).
 """
 
-from __future__ import annotations
-
 import filecmp
 import json
 import logging

@@ -1,7 +1,5 @@
 """Turns a researcher's options into a proposal. This runs the task's code, so only the researcher's command does it."""
 
-from __future__ import annotations
-
 import secrets
 import shlex
 import sys

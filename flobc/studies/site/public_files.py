@@ -1,7 +1,5 @@
 """Read what a site shows to its commands and to the steward's page."""
 
-from __future__ import annotations
-
 import json
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What commands ask of a site. They hold no key, so the site checks each request, and signs what follows from it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

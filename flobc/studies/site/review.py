@@ -3,8 +3,6 @@
 Every text comes from another organisation, so each line is printed without control characters.
 """
 
-from __future__ import annotations
-
 import difflib
 import json
 import re
@@ -465,7 +463,7 @@ def _show_task(proposal: Proposal) -> Iterator[tuple[str, str]]:
                 yield "codes", codes
             if has_unusual_codes(proposal.schema):
                 yield "unusual codes", "check that none is a real value, because it could then single out patients"
-        except (ValueError, RecursionError, UsageError):
+        except ValueError, RecursionError, UsageError:
             yield "reads", "unknown, because the schema is damaged; the study cannot run"
     elif genesis.task.startswith(f"{PREFIX}:"):
         yield "outcome", parse_data_name(genesis.task.removeprefix(f"{PREFIX}:")).label or "the label or class"

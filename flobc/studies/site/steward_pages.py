@@ -4,8 +4,6 @@ A study's address has the digest that a steward approves. So no other study of t
 page that a steward is reading.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator, Mapping

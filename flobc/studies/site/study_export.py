@@ -10,8 +10,6 @@
 The folder of a series has its own page, and such a folder for each of its studies in ``studies``.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from dataclasses import dataclass, replace

@@ -13,8 +13,6 @@ there, so the site follows no link out of that folder, and verifies the model th
     input/ROLE.key          the key of a node               work/NODE.log        its log
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import zipfile
@@ -204,7 +202,7 @@ class StudyFolder:
         """Return what the supervisor has reported since its start."""
         try:
             return Progress.model_validate_json(read_regular(self.work / PROGRESS, _MAX_PROGRESS_BYTES) or b"{}")
-        except (DataError, OSError, ValidationError):
+        except DataError, OSError, ValidationError:
             return Progress(problems=("The supervisor's report is damaged.",))
 
     def count_published(self, study: StartedStudy, trainer: bytes) -> int | None:
@@ -213,7 +211,7 @@ class StudyFolder:
             return None
         try:
             header = FileLastHeader(self.work / "trainer" / "signed", get_chain_id(study.genesis), trainer).load()
-        except (DataError, OSError):
+        except DataError, OSError:
             return None
         return 0 if header is None else header.updates
 
@@ -225,7 +223,7 @@ class StudyFolder:
         """Return what the supervisor has measured before it wrote the result."""
         try:
             return SiteMeasurement.model_validate_json(read_regular(self.work / MEASUREMENT, MAX_FIGURES_BYTES) or b"")
-        except (DataError, OSError, ValidationError):
+        except DataError, OSError, ValidationError:
             return SiteMeasurement(failure="The file with the site's statistics is missing, damaged or too large.")
 
     def take_result(self, study: StartedStudy, out: Path) -> bytes:

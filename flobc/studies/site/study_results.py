@@ -1,7 +1,5 @@
 """Turn what the sites have signed, and the study's chain, into the content of its results page (STUDY-21)."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
@@ -236,7 +234,7 @@ def _describe_proposal(proposal: Proposal) -> Iterator[str]:
     has_model = proposal.kind != "description"
     try:
         schema = read_encoding(json.loads(proposal.schema), "The schema") if proposal.schema else None
-    except (DataError, ValueError, AttributeError, RecursionError):
+    except DataError, ValueError, AttributeError, RecursionError:
         yield from describe_task(proposal.genesis, None, has_model=has_model)
         yield "The proposal's schema cannot be read."
         return

@@ -1,7 +1,5 @@
 """Compare a site's table with a study's schema, and say for each difference what it is about (STUDY-18)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import cached_property

@@ -4,8 +4,6 @@ There are two sources: the signed reports of an earlier study, which all members
 only its own people see.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import numpy as np

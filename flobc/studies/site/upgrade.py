@@ -1,7 +1,5 @@
 """Decide whether this release may take over a site's directory (STUDY-16)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 

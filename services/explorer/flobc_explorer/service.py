@@ -1,7 +1,5 @@
 """The explorer service: follows the ledgers of a chain, and serves its pages."""
 
-from __future__ import annotations
-
 import logging
 from dataclasses import replace
 

@@ -6,8 +6,6 @@ the log. Each step is idempotent, and several ledgers may take it at the same ti
 beginning starts from that checkpoint.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -1,7 +1,5 @@
 """Write certified blocks to a ledger's stores."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -9,8 +9,6 @@ Theory of operation:
   Redis (``pruning.py``).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """The spans that a ledger records. :mod:`flobc.runtime.tracing` lists the spans of all services."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from flobc.ports.telemetry import Span, Tracer

@@ -1,7 +1,5 @@
 """The program of a site on a machine. ``flobc site run`` checks its options, and then becomes this program."""
 
-from __future__ import annotations
-
 import os
 import sys
 from argparse import ArgumentParser

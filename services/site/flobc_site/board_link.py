@@ -3,8 +3,6 @@
 So a site that cannot reach Kafka still carries out a steward's withdrawal, and says what is wrong.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -5,8 +5,6 @@ chosen weights can ask about single patients, through a validator's losses as we
 The computed tensors are compared too, because the chain would certify chosen ones.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from contextlib import closing, suppress

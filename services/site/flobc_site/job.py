@@ -5,8 +5,6 @@ statistics. After a training, the supervisor measures with the same class. All t
 quote the data; the site decides what of it leaves.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import os

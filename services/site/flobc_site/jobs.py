@@ -3,8 +3,6 @@
 Nothing here is stored. A site that is killed checks again, and its state says what for.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Mapping
 from dataclasses import dataclass

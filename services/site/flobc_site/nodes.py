@@ -6,8 +6,6 @@ its privacy is settled and its folder is removed. A supervisor reports through f
 ended, the site stores this first, and stops the study only in a later step.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 from collections.abc import Callable, Iterator

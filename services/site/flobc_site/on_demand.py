@@ -1,7 +1,5 @@
 """Starts a study's explorer when someone opens it. Most studies end without a visitor."""
 
-from __future__ import annotations
-
 import logging
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Keeps what the sites have signed about the end of each study, so that it outlasts the board."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The program in a site's pod. The chart ``flobc-site`` gives its arguments, and mounts the folders named here."""
 
-from __future__ import annotations
-
 import json
 from argparse import ArgumentParser
 from pathlib import Path

@@ -4,8 +4,6 @@ Some network plugins apply a policy only after a pod has started, and others ign
 answers on a port that only the pod's policy closes.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Sends and reads heartbeats in its own thread, so that a site that verifies a large model stays online."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -8,8 +8,6 @@ Theory of operation:
   it, so a refused name never leaves the site.
 """
 
-from __future__ import annotations
-
 import base64
 import http.client
 import logging

@@ -1,7 +1,5 @@
 """The only way from a site to the board. It logs each record before it sends it (STUDY-22)."""
 
-from __future__ import annotations
-
 from flobc.studies.rules.board import Board
 from flobc.studies.rules.consent import SiteState
 from flobc.studies.site.audit_log import AuditLog, Entry, describe_record

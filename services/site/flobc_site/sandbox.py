@@ -4,8 +4,6 @@ A study sees the system's programs, Python with its packages, its own folder, an
 processes and almost no variables. It also has its own network, which ``sandbox_network.py`` connects with the site.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import shlex

@@ -6,8 +6,6 @@ listener, and reaches the study's servers through the others. Sockets only ever 
 connect one of the machine's network anywhere.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import logging

@@ -9,8 +9,6 @@ Theory of operation:
   imports a study's code.
 """
 
-from __future__ import annotations
-
 import logging
 import signal
 import sys

@@ -1,7 +1,5 @@
 """The metrics of a site, which follow from its overview. No label quotes its data."""
 
-from __future__ import annotations
-
 from flobc.ports.telemetry import Meter
 from flobc.studies.site.overview import Overview, StudyView
 

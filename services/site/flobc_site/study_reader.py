@@ -1,7 +1,5 @@
 """Reads a running study's chain together with what the site's own validator has stored."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from flobc.adapters.filesystem.decryption_key_store import StoredSecrets

@@ -8,8 +8,6 @@ study. If a node ends, the supervisor stops the others and ends too; the site th
 from their disks, so there is only this one way to recover.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os
@@ -352,7 +350,7 @@ class Supervisor:
                 record = json.loads(line)
                 if record["level"] != "info":
                     return str(record["message"])
-            except (ValueError, KeyError, TypeError):  # a service prints the error that ends it as plain text
+            except ValueError, KeyError, TypeError:  # a service prints the error that ends it as plain text
                 return line.removeprefix(f"flobc-{role}: ")
         return ""
 

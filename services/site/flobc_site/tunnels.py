@@ -1,7 +1,5 @@
 """Accepts connections, and copies bytes between two sockets. Each direction of a connection has a thread."""
 
-from __future__ import annotations
-
 import logging
 import socket
 import threading

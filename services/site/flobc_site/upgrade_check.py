@@ -1,7 +1,5 @@
 """The Job that refuses an upgrade or a rollback of the chart ``flobc-site``, before the site's pod is replaced."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from flobc.studies.site.directory import SiteDirectory

@@ -2,7 +2,6 @@
 
 import os
 from collections.abc import Callable
-from typing import TypeVar
 
 from flobc.extras import exiting_without_extras
 
@@ -19,10 +18,8 @@ with exiting_without_extras(PROGRAM, "services"):
 
 DESCRIPTION = "Follows a chain, trains on its own shard and publishes signed updates."
 
-S = TypeVar("S", bound=TrainerSettings)
 
-
-def run_program(kind: type[S], run: Callable[[S, EventLoop], None]) -> int:
+def run_program[S: TrainerSettings](kind: type[S], run: Callable[[S, EventLoop], None]) -> int:
     """Read the settings, call ``run`` until a signal stops it, and return the exit code.
 
     This is separate from ``main`` because ``flobc/ops/experimental_trainer.py`` runs the same program with another

@@ -1,7 +1,5 @@
 """Watch whether the trainers of a process take part in the chain, and tell their operator why one does not."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -10,8 +10,6 @@ Theory of operation:
   is lost, it first reads its last header back from the topic.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Iterator, Sequence

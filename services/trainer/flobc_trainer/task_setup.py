@@ -1,7 +1,5 @@
 """What the trainers of one process learn with: the chain's task, their shards, and the settings of their training."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from functools import partial

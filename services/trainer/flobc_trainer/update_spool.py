@@ -1,7 +1,5 @@
 """A trainer's stores on disk: updates that the chain may still use, residuals, the last signed header, and a model."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

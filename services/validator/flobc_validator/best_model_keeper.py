@@ -1,7 +1,5 @@
 """Keeps a study's best model at a validator, for sites that were away when it was made (STUDY-20)."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Compares a chain's computed tensors with the validator's own, before it certifies models with them (CHAIN-19)."""
 
-from __future__ import annotations
-
 from flobc.errors import DataError, TransientError, UsageError
 from flobc.learning.task_api.computed_tensors import find_invalid_tensor
 from flobc.learning.task_api.task import Task, Vector
@@ -37,7 +35,7 @@ class ComputedTensors:
 
         try:
             vector = self._vectors.get(self._genesis.computed_tensors)
-        except (TransientError, DataError):
+        except TransientError, DataError:
             return
         if vector is None:
             return

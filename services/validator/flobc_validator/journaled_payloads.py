@@ -1,7 +1,5 @@
 """A validator's payloads, of which those in its journal outlast their deletion (ADR 113)."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Collection
 

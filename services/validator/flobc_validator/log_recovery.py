@@ -6,8 +6,6 @@ was moved to another Kafka. The validator then writes the round to the log, and 
 round back.
 """
 
-from __future__ import annotations
-
 import logging
 from concurrent.futures import Future
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Open the files with which a validator reads encrypted updates. The service and its workers share them."""
 
-from __future__ import annotations
-
 from flobc.adapters.filesystem.decryption_key_store import FileReadingKeys, FileSecrets
 from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.ports.stores import ReadingStores

@@ -1,7 +1,5 @@
 """Limits the checkpoints that a validator stores because a client asks for a vector of the newest block (ADR 113)."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

@@ -9,8 +9,6 @@ the validator's ready, so a new worker can replay the journal. Checkpoints are w
 train (:mod:`flobc.chain.validator_journal`).
 """
 
-from __future__ import annotations
-
 import contextvars
 import logging
 import threading
@@ -20,7 +18,7 @@ from concurrent.futures import CancelledError, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 import psutil
 
@@ -81,7 +79,6 @@ REMEMBERED_ROUNDS = 3
 A worker that was idle for more rounds misses some of them, and evicts them when its caches are full.
 """
 
-T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
 
@@ -457,7 +454,7 @@ class ScoringProcesses:
                 positions_by_worker.setdefault(worker, []).append(position)
         return positions_by_worker
 
-    def _map(
+    def _map[T](
         self, work: Callable[..., list[T]], items: Sequence[object], headers: Sequence[UpdateHeader], argument: object
     ) -> list[T]:
         """Divide ``items`` among the workers, and return one result for each item, in the order of the items.
@@ -479,11 +476,11 @@ class ScoringProcesses:
             results.update(zip(positions, worker_results, strict=True))
         return [results[position] for position in range(len(items))]
 
-    def _call_all(self, work: Callable[[], T]) -> list[T]:
+    def _call_all[T](self, work: Callable[[], T]) -> list[T]:
         """Run a job without arguments on every worker at the same time."""
         return self._call_each(work, dict.fromkeys(range(len(self._workers)), ()))
 
-    def _call_each(self, work: Callable[..., T], arguments: Mapping[int, tuple[object, ...]]) -> list[T]:
+    def _call_each[T](self, work: Callable[..., T], arguments: Mapping[int, tuple[object, ...]]) -> list[T]:
         """Run a job on each of these workers at the same time, and return the results in the same order."""
         calls = [
             partial(self._call, work, *worker_arguments, worker=worker)
@@ -496,7 +493,7 @@ class ScoringProcesses:
             futures = [threads.submit(contextvars.copy_context().run, call) for call in calls]
         return [future.result() for future in futures]
 
-    def _call(self, work: Callable[..., T], *arguments: object, worker: int = 0) -> T:
+    def _call[T](self, work: Callable[..., T], *arguments: object, worker: int = 0) -> T:
         """Run a job on one worker, which first evicts the updates that were settled since its last job."""
         with self._lock:
             pool = self._workers[worker]
@@ -567,7 +564,7 @@ def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
     _worker = start_worker(settings, genesis)
 
 
-def _do(trace: str, settled: Sequence[frozenset[bytes]], work: Callable[..., T], *arguments: object) -> T:
+def _do[T](trace: str, settled: Sequence[frozenset[bytes]], work: Callable[..., T], *arguments: object) -> T:
     """Evict the ``settled`` updates, and run a job within a trace of the parent process."""
     try:
         with within(trace):

@@ -3,8 +3,6 @@
 The service's own process never imports this module, and so loads no code for tasks, data or aggregation.
 """
 
-from __future__ import annotations
-
 import functools
 import gc
 import logging

@@ -14,8 +14,6 @@ Theory of operation:
 - *Before and after its term*: a validator whose key is not in force follows the log, and says that it waits for a plan.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress

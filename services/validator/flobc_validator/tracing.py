@@ -1,7 +1,5 @@
 """The spans that a validator records. :mod:`flobc.runtime.tracing` lists the spans of all services."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Tests certified models with this validator's triggers, and tells only its own operator what it finds."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The newest vectors in a scoring process: they follow the certified blocks, and are stored on request (ADR 113)."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Sequence
 

@@ -3,8 +3,6 @@
 It tracks objects by their label and prunes, which is the setting that deletes most.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Usage: python -m tests.support.cluster.binaries        (prints the folder; requires micromamba)
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -3,8 +3,6 @@
 Usage: python -m tests.support.cluster.cluster        (starts the node, updates its images, prints its kubeconfig)
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -5,8 +5,6 @@ Usage, in a pod with a ledger's image: python count_deliveries.py GENESIS LEDGER
 It ends with an error when a block does not follow the one before, or decides what another one did (ROUND-12).
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import threading

@@ -1,7 +1,5 @@
 """A pod beside a release that counts what becomes of its updates, whatever happens to the release meanwhile."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -5,8 +5,6 @@ conda-forge builds the same version for CPUs. This module packs that build as a 
 installs it with its default commands.
 """
 
-from __future__ import annotations
-
 import functools
 import http.server
 import re

@@ -3,8 +3,6 @@
 Usage: python -m tests.support.cluster.dns KUBECONFIG FOLDER
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import sys

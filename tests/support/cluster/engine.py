@@ -4,8 +4,6 @@ An engine that answers is taken (DOCKER_HOST says where), else one is started wh
 that cannot be downloaded is replaced by a stand-in (``stand_ins.py``).
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -6,8 +6,6 @@ The packages are etcd-server containerd runc containernetworking-plugins iptable
 docker-registry; the Kubernetes programs come from ``binaries.py``.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import shutil
@@ -287,7 +285,7 @@ int main(void) { signal(SIGTERM, end); signal(SIGINT, end); signal(SIGCHLD, reap
 def _succeeds(command: list[str], timeout_s: float = 20) -> bool:
     try:
         return subprocess.run(command, capture_output=True, check=False, timeout=timeout_s).returncode == 0
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return False
 
 

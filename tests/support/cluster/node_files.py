@@ -1,7 +1,5 @@
 """What the programs of a one-node Kubernetes are told: certificates, tokens and settings, as files in one folder."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

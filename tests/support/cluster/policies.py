@@ -5,8 +5,6 @@ Usage: python -m tests.support.cluster.policies KUBECONFIG FOLDER
 The node itself may connect to all pods, as in every cluster. A new pod is not filtered until the next poll.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import subprocess

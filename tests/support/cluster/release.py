@@ -1,7 +1,5 @@
 """A release of the chart on a real cluster that tests may hurt, and see what becomes of its chain."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
@@ -148,7 +146,7 @@ class Release:
         """The height at the release's ledgers, or -1 while none answers."""
         try:
             head = self.ask(LedgerClient.get_head)
-        except (TransientError, RuntimeError):
+        except TransientError, RuntimeError:
             return -1
         return 0 if head is None else head.height
 

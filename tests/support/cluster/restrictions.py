@@ -1,7 +1,5 @@
 """A namespace as a platform team hands it out: restricted pods, a quota, and no traffic that is not allowed."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ A file in ``images/`` installs the software. Everything that a pod sees of the i
 folders, volumes, entry point, shell and programs. docs/development/test-cluster.md lists what still differs.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

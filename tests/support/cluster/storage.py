@@ -3,8 +3,6 @@
 Usage: python -m tests.support.cluster.storage KUBECONFIG FOLDER
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 import time

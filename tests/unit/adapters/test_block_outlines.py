@@ -1,7 +1,5 @@
 """A block of empty items takes little on the wire and much in memory: it is refused before it is decoded."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Callable, Iterator
 from dataclasses import replace

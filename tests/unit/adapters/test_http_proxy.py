@@ -1,7 +1,5 @@
 """How the address of an HTTP proxy is read, and what of it is shown."""
 
-from __future__ import annotations
-
 import pytest
 
 from flobc.errors import UsageError

@@ -1,7 +1,5 @@
 """What we rely on in kafka-python: decoders are compiled by one thread at a time, and files of TLS read again."""
 
-from __future__ import annotations
-
 import selectors
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Records that a broker takes and the library would not read."""
 
-from __future__ import annotations
-
 import contextlib
 import struct
 import tracemalloc

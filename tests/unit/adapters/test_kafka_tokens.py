@@ -1,7 +1,5 @@
 """Tokens for OAUTHBEARER, from an OAuth server on this machine and from a file."""
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Iterator
 from dataclasses import replace

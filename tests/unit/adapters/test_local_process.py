@@ -1,7 +1,5 @@
 """Processes that ``flobc up`` starts: when one counts as running."""
 
-from __future__ import annotations
-
 import sys
 import time
 from contextlib import nullcontext

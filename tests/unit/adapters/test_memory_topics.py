@@ -1,7 +1,5 @@
 """A topic in memory simulates what happens to Kafka by itself: outages, and the deletion of old records."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """What services count, as Prometheus reads it."""
 
-from __future__ import annotations
-
 import re
 from contextlib import closing
 from pathlib import Path

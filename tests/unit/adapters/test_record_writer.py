@@ -1,7 +1,5 @@
 """What becomes of the records that wait in a producer when one of them can never be sent, or is overtaken."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """How the address of a Redis server is read, and what of it is shown."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A run's directory may be untrusted: anything but a regular file of a plausible size is refused in one sentence."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Which TLS errors last: those about certificates and keys, not a server's own trouble."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

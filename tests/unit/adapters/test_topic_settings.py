@@ -1,7 +1,5 @@
 """Which topic a broker's policy leaves us. ``tests/integration/test_managed_servers.py`` has a real policy."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Trace headers come from untrusted writers: a valid traceparent is read, and all else is ignored."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

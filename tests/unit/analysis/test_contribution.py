@@ -1,7 +1,5 @@
 """The contribution statement: its formula, what a liar can do to it, and where it is shown."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import math

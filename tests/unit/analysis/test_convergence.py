@@ -1,7 +1,5 @@
 """A good model that no longer improves has converged; one that is stuck has not."""
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Callable

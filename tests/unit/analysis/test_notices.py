@@ -1,7 +1,5 @@
 """Notices: what causes one, what does not, and where it is reported."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import logging

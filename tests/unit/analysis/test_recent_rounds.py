@@ -1,7 +1,5 @@
 """Each trainer's weight, arrivals and late updates in the last rounds."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Flower reads the variables that switch off its telemetry when it is imported, so they must be set before."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

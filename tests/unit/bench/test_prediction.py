@@ -1,7 +1,5 @@
 """The comparison of the simulator with the services notices each kind of difference."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Processes of a measurement are found by their mark, whichever process started them, and none outlives it."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The table must not flatter: ratios, missing values and noise are shown as they are."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

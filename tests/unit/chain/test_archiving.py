@@ -1,7 +1,5 @@
 """An archive gets a chain's blocks in parts. All parts and the live rest are verified as one chain."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The file with which an auditor reads updates is of no use to anybody else."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

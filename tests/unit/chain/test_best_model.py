@@ -1,7 +1,5 @@
 """A ledger keeps the best model, and proves it after its block was deleted (CHAIN-35)."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Joining a running chain (CHAIN-9): invitations as files, requests, and what becomes of them."""
 
-from __future__ import annotations
-
 import json
 import stat
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A run names every machine that computed it, each once."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from flobc.chain.machine_info import describe_machine

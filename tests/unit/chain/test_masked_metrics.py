@@ -1,7 +1,5 @@
 """With secure aggregation, commands, pages and metrics show no number that validators cannot measure."""
 
-from __future__ import annotations
-
 import csv
 import json
 import re

@@ -1,7 +1,5 @@
 """A ledger keeps snapshots and steps, and can give the newest models from them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

@@ -1,7 +1,5 @@
 """What is left when a system was stopped: its whole chain, read from files alone."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A chain without its beginning: what is left is exported, verified, reported and rebuilt from its checkpoint on."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A store that is written again holds the very same chain, whatever it is written from and whatever interrupts it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path

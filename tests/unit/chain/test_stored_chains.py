@@ -4,8 +4,6 @@ If one of these tests fails, a rule has changed, and existing chains no longer v
 ``PROTOCOL_VERSION`` and make the chains again (CONTRIBUTING.md).
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import zipfile

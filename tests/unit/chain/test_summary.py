@@ -1,7 +1,5 @@
 """Every decided update counts once in a summary: as accepted, rejected or unused."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from flobc.chain.summary import TrainerTotals, summarize_block

@@ -1,7 +1,5 @@
 """Recording rules and alerts: each fires and stays silent, asks for what is counted, and says what to do."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The CronJob that archives blocks: its command works, and a schedule that would lose blocks is refused."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.chart import Item, find, get_environment, get_pod, helm, render, render_example

@@ -1,7 +1,5 @@
 """The genesis Job refuses a model that the release cannot hold, and the values that it prints hold it."""
 
-from __future__ import annotations
-
 import copy
 import re
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Grafana's dashboards: what is committed is what is generated, and every panel says what it needs to say."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

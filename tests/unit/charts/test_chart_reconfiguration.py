@@ -1,7 +1,5 @@
 """An upgrade that changes the running chain: its Jobs, their rights, and that no pod restarts for it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Data in volumes: every pod that needs it has it, and a party's data reaches no other party's pod."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Every pod of both charts, and every container command in the docs, fits the image in which it runs."""
 
-from __future__ import annotations
-
 import functools
 import json
 import re

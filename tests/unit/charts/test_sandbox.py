@@ -1,7 +1,5 @@
 """The values with which a release is a sandbox: the chain's rules, groups of trainers, and what the notes say."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

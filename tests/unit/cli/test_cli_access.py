@@ -1,7 +1,5 @@
 """Commands authenticate to servers with the variables that services read."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

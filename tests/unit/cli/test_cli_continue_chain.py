@@ -1,7 +1,5 @@
 """``flobc ops continue-chain``: the new genesis, and what the command refuses."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

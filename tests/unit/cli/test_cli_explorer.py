@@ -1,7 +1,5 @@
 """``flobc explorer``: what does not go together is one sentence, and a run's directory is shown."""
 
-from __future__ import annotations
-
 import importlib.util
 import re
 import socket

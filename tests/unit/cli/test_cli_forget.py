@@ -1,7 +1,5 @@
 """``flobc ops member forget``: which requests it refuses, and what ``flobc status`` shows of it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

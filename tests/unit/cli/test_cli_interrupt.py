@@ -1,7 +1,5 @@
 """A terminal that was closed ends a command as Ctrl-C does, so that it can tidy up."""
 
-from __future__ import annotations
-
 import io
 import os
 import pty

@@ -1,7 +1,5 @@
 """PATH may be ledgers' addresses; what does not go with them is one sentence."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

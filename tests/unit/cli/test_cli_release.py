@@ -1,7 +1,5 @@
 """``--release``: commands reach the ledgers, pods and studies of a Helm release through the Kubernetes API."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

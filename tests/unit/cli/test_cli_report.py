@@ -1,7 +1,5 @@
 """``flobc chain report`` of a run that never tested its model."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

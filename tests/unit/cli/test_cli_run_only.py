@@ -1,7 +1,5 @@
 """Options that separate services cannot heed are refused by the commands that make them, with the reason."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Which run ``flobc run`` resumes when no directory is given."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

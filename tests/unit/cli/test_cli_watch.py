@@ -1,7 +1,5 @@
 """``flobc chain watch``: a live display on a terminal, plain lines everywhere else."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """Sentences for people: one thing is not called by its plural."""
 
-from __future__ import annotations
-
 import pytest
 
 from flobc.cli.commands.ops.scaling import show_running

@@ -1,7 +1,5 @@
 """What the pages add to the chain: the trainers' names, who attacks in a simulated attack, and where training ends."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import time

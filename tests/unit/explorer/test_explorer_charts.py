@@ -1,7 +1,5 @@
 """Charts that people can read: round ticks, all points inside, and a description for screen readers."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """An explorer of a forged run's directory shows each block at the height of its file, and marks it as broken."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable

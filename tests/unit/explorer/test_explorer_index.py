@@ -1,7 +1,5 @@
 """What the index adds up, and that its queries cost the same on a longer chain."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """A stored index: a later start resumes it, and rebuilds one that is unusable."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """The explorer's limits for clients: on the time for a request, and on the numbers of streams and connections."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import ExitStack, suppress
 

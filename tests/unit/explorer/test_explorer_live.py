@@ -1,7 +1,5 @@
 """What viewers see while a chain grows, lies, and while its ledger is down."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json

@@ -1,7 +1,5 @@
 """Every page of the explorer over a made chain, from a real ledger and over real HTTP."""
 
-from __future__ import annotations
-
 import asyncio
 import csv
 import io

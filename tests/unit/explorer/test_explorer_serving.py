@@ -1,7 +1,5 @@
 """How an explorer is served: settings, HTTPS, mutual TLS with ledgers, and unavailable ports."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from pathlib import Path

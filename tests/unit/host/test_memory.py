@@ -1,7 +1,5 @@
 """Freed arrays stay with the process."""
 
-from __future__ import annotations
-
 import gc
 import platform
 import resource

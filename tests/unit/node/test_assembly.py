@@ -1,7 +1,5 @@
 """ROUND-4: only what the signed root vouches for is an update's payload."""
 
-from __future__ import annotations
-
 import dataclasses
 
 from hypothesis import given

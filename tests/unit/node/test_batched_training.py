@@ -1,7 +1,5 @@
 """Trainings that start within one step of the loop are one job, and give what each would give alone."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The memo: each result once, however many ask, within its bytes."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """Virtual durations are drawn, never measured."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

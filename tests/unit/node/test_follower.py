@@ -1,7 +1,5 @@
 """Reading the log: a good record moves the state, a bad one is counted and changes nothing."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """What a validator logs if one of its jobs fails, before and after the others have certified the round."""
 
-from __future__ import annotations
-
 import logging
 from types import SimpleNamespace
 

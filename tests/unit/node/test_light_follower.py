@@ -1,7 +1,5 @@
 """A trainer trusts only a quorum of the validators in force, and survives any answer of its ledger."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Iterator
 

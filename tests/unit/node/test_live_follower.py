@@ -1,7 +1,5 @@
 """A log that others write too: a record counts when it is read back, once, and what is lost is sent again."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """A node notices that it has missed a record, and says when seals are split (CHAIN-55, CHAIN-56)."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

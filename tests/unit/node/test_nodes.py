@@ -1,7 +1,5 @@
 """What a running node promises beyond its role: order, patience, and finite numbers."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import numpy as np

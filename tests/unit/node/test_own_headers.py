@@ -1,7 +1,5 @@
 """A trainer without memory reads back what it signed, and believes its own signature alone (ROUND-2)."""
 
-from __future__ import annotations
-
 import dataclasses
 import threading
 

@@ -1,7 +1,5 @@
 """A reader hands over what a topic holds, and all of it again after a rewind."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 

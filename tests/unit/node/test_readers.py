@@ -1,7 +1,5 @@
 """What comes from outside enters a loop on its own thread, in order, and never more than the loop keeps up with."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

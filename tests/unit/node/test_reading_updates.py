@@ -1,7 +1,5 @@
 """What opens an encrypted update: the right reading key, or the secret that its owner stored before deleting it."""
 
-from __future__ import annotations
-
 import stat
 from dataclasses import replace
 from pathlib import Path

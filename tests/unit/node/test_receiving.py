@@ -1,7 +1,5 @@
 """Taking in the updates topic: what is kept, from where it is read again, and how little a flooder can have kept."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from dataclasses import replace

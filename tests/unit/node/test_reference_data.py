@@ -1,7 +1,5 @@
 """JOINT-3: common examples make validators alike, and a validator refuses those that contradict its own data."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """How long Kafka has to keep an update: as long as the chain's own rules let it be of use."""
 
-from __future__ import annotations
-
 import pytest
 
 from flobc.node.retention import compute_updates_window_s

@@ -1,7 +1,5 @@
 """The two clocks: events in order of virtual time, results one at a time."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Sending to the updates topic: each upload reports its outcome, order is kept, and a lost Kafka blocks no stop."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import Future

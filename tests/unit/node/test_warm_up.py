@@ -1,7 +1,5 @@
 """Every service warms up at its start, so this must work on every chain."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

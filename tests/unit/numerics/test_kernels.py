@@ -1,7 +1,5 @@
 """Kernels are compiled once, and a damaged cache never changes a result."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import struct

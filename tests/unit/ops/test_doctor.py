@@ -1,7 +1,5 @@
 """What an examination finds, and that it names the fix."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -1,7 +1,5 @@
 """What Kafka is run with: Docker before Java, jars fetched once, and a clear word when there is neither."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

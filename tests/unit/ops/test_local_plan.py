@@ -1,7 +1,5 @@
 """Which processes a system has, and that a plan written before trainers shared processes still loads."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Ports that are given out before a server listens there."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """``flobc down`` where nothing runs, and a server's port that another program uses."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

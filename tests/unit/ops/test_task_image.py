@@ -1,7 +1,5 @@
 """What goes into a task's image, how the task is measured, and the values; tests/cluster builds real images."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """JOINT-3: which chains have common examples, where they come from, and what people are told about a liar."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

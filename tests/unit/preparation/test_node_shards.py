@@ -1,7 +1,5 @@
 """How validation data is divided, and the accuracy at each site."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Validators approve that an auditor reads updates (PRIV-11)."""
 
-from __future__ import annotations
-
 from flobc.protocol.consensus.access_grants import count_approvals
 from flobc.protocol.messages import Grant
 from tests.support.dialogue import Chain, identity

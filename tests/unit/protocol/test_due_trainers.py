@@ -1,7 +1,5 @@
 """A broker that drops updates can stall a chain, but cannot make a step from the trainers that it chooses."""
 
-from __future__ import annotations
-
 import pytest
 
 from flobc.protocol.blocks import Closing

@@ -1,7 +1,5 @@
 """Who can read an encrypted update, and what a trainer can do with wrong keys."""
 
-from __future__ import annotations
-
 import hashlib
 
 import pytest

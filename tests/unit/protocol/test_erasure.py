@@ -1,7 +1,5 @@
 """Who can have updates forgotten, and when a validator may say that it has done so (PRIV-9, PRIV-10)."""
 
-from __future__ import annotations
-
 import pytest
 
 from flobc.protocol.consensus.erasure import compute_requests_digest, find_due_request, is_forgotten

@@ -111,7 +111,7 @@ def test_invalid_admission():
         {"floor": 0},
         {"max_weight_ppm": 0},
     ],
-    ids=lambda changes: "_".join(map(str, *changes.items())),
+    ids=lambda changes: "_".join(map(str, *changes.items(), strict=False)),
 )
 def test_invalid_params(changes):
     """CHAIN-4, SYNC-1, TRUST-1, AGG-W1: a chain never starts with params that would stop it later."""

@@ -4,8 +4,6 @@ Unless a test says otherwise, a usual update has the score 0.1, and the noise le
 times this score has the evidence (10 x + t) / 11 at the trust t (JOINT-7).
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A chain continues on a log that has lost its records (CHAIN-21, CHAIN-22)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The rules of secure aggregation, record by record. tests/property/test_masking_properties.py attacks them."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 from dataclasses import replace

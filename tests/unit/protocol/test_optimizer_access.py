@@ -1,7 +1,5 @@
 """PRIV-19: only validators can ask for the optimiser's state if it would reveal encrypted updates."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Fields that are packed together are refused as each alone is, and nothing of a refused value is written."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Private updates are scored at a small size, and accepted if noise can explain their score (PRIV-18)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

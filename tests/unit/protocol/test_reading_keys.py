@@ -1,7 +1,5 @@
 """Reading keys change, and all nodes agree which of them open an update (PRIV-6, PRIV-7)."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

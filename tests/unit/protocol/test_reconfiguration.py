@@ -1,7 +1,5 @@
 """A certified block changes validators, trainers or params of a running chain (CHAIN-13..CHAIN-18)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

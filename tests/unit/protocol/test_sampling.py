@@ -1,7 +1,5 @@
 """Partial participation: which trainers are drawn and awaited, and what happens if the sample is silent."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """A trainer signs identities in ascending order, whatever head it is shown (ROUND-2, ROUND-3)."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,7 +1,5 @@
 """The table of a round's transitions, from which its diagram is drawn, is what really happens."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The state counts every update that a trainer published, because each costs privacy (PRIV-16, PRIV-17)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A report as one web page: complete, and safe from scripts in the chain's names."""
 
-from __future__ import annotations
-
 from flobc.report.html import build_html
 from flobc.report.plots import BACKGROUND, INK
 

@@ -1,7 +1,5 @@
 """A service and ``flobc doctor`` name certificates that expire soon, and a broker's throttling."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

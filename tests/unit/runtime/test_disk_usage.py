@@ -1,7 +1,5 @@
 """How full stores are, and when a prediction says that one fills up."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable, Iterable

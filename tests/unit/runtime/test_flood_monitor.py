@@ -1,7 +1,5 @@
 """A flood is named in the log, in a metric and by ``flobc doctor``, and no member is blamed wrongly."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 from pathlib import Path

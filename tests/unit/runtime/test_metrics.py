@@ -1,7 +1,5 @@
 """What a service that follows the log counts of the chain, of learning and of its members."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Users, passwords and TLS files of a service: what does not go together is one sentence, and no secret is shown."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Iterator

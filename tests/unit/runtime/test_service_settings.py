@@ -1,7 +1,5 @@
 """What a service is told at its start: each wrong or missing variable is one sentence that names it."""
 
-from __future__ import annotations
-
 import io
 import json
 import logging

@@ -1,7 +1,5 @@
 """The services that most tests of encrypted updates need. A file with a fixture ``simulation`` of its own uses that."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

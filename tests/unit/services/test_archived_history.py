@@ -1,7 +1,5 @@
 """What ledgers delete is in the archive, and archive and live rest are one chain."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

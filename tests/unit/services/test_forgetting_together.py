@@ -1,7 +1,5 @@
 """Validators forget updates on request; the chain continues, still verifies, and says what can no longer be checked."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

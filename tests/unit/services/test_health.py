@@ -1,7 +1,5 @@
 """A trainer or validator that does not take part says why: once, in its log, a metric and a file, and to the doctor."""
 
-from __future__ import annotations
-
 import copy
 import logging
 import os

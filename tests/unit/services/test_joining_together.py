@@ -1,7 +1,5 @@
 """Many trainers start at once: all of them take part soon, and strangers cannot fill the log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from dataclasses import replace

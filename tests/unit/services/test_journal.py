@@ -1,7 +1,5 @@
 """A validator with large vectors stores them rarely, and recovers them whenever it is killed (AGG-44)."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Services with secure aggregation survive the loss of their disks, of each other and of Kafka (MASK-2, MASK-4)."""
 
-from __future__ import annotations
-
 import pytest
 
 from flobc.protocol.blocks import Closing

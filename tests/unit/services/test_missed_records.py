@@ -1,7 +1,5 @@
 """CHAIN-55: services that have missed a record notice it, say so, and continue after a new start."""
 
-from __future__ import annotations
-
 import os
 import urllib.request
 from collections.abc import Iterable

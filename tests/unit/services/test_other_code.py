@@ -1,7 +1,5 @@
 """CHAIN-30: nodes with other code than the chain's say so and never import it; a verifier needs no code."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

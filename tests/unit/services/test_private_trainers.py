@@ -1,7 +1,5 @@
 """Trainers spend no more of their examples' privacy than the chain counts and their budget allows."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

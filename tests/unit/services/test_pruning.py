@@ -1,7 +1,5 @@
 """A chain whose ledgers keep only its newest blocks: a node that starts late continues from a checkpoint."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path

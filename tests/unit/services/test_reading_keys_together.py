@@ -1,7 +1,5 @@
 """Validators change their reading keys while the chain continues; what they have deleted opens nothing any more."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Sequence
 

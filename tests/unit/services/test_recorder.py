@@ -1,7 +1,5 @@
 """Writing certified blocks: in order, after state and model, despite failures and other ledgers."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A validator's arithmetic in worker processes: the same results, and no worker is indispensable."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import closing, nullcontext

@@ -1,7 +1,5 @@
 """A validator keeps secrets as long as it or Kafka keeps the updates, and has them on disk before it seals."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Whole chains of services, threads and all, without a server: only the log and the updates topic join them."""
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 from collections.abc import Iterator

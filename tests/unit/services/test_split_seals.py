@@ -1,7 +1,5 @@
 """A broker splits the seals of real services, and ``flobc ops continue-chain`` gives them a chain that trains on."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from contextlib import ExitStack
 from dataclasses import replace

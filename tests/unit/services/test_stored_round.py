@@ -1,7 +1,5 @@
 """CHAIN-22: the round on a validator's disk is the one that it has sealed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 

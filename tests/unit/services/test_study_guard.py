@@ -1,7 +1,5 @@
 """STUDY-12: a study's trainers and validators do only what the sites consented to, whatever a quorum decides."""
 
-from __future__ import annotations
-
 import logging
 from dataclasses import replace
 

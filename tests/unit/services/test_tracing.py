@@ -1,7 +1,5 @@
 """What services trace: an update's spans hang together in all of them, and no header changes what they do."""
 
-from __future__ import annotations
-
 import io
 import json
 import logging

@@ -1,7 +1,5 @@
 """A trainer that runs for months keeps a few models only, however small they are."""
 
-from __future__ import annotations
-
 import weakref
 
 import numpy as np

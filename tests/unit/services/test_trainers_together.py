@@ -1,7 +1,5 @@
 """Several trainers in one process, and what a trainer signs after it lost its memory or its ledger lost its own."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading

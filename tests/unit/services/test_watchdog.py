@@ -1,7 +1,5 @@
 """A service ends when its loop or a reader hangs, and only then."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

@@ -1,7 +1,5 @@
 """With ``--allowed-skips``, a skip that is not listed fails the run."""
 
-from __future__ import annotations
-
 import ast
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The judges of whole-system tests judge: a leak is seen, and a lost or doubled update."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The documentation as a web site: its navigation, and links that lead somewhere."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

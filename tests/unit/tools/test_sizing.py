@@ -1,7 +1,5 @@
 """The formulas of docs/operate/sizing.md give what a chain really needs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """``flobc ops continue-chain``: a new chain from the last certified model of one that has ended."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from time import sleep

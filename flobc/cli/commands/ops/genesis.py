@@ -1,7 +1,5 @@
 """``flobc ops genesis``: create the chain of one owner, with all keys in one directory."""
 
-from __future__ import annotations
-
 import dataclasses
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``flobc ops build-image``: build the container image of a task."""
 
-from __future__ import annotations
-
 import dataclasses
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``flobc ops kafka``: run one Kafka broker on this machine."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``flobc ops member``: a member's key, invitations, and requests to forget updates or to grant an audit."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``flobc ops reconfigure``: change the validators, trainers or parameters of a running chain."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path

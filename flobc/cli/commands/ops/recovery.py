@@ -1,7 +1,5 @@
 """``flobc ops rebuild-ledger``: fill a ledger's store again from another copy of the chain."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

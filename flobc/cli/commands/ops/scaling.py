@@ -1,7 +1,5 @@
 """``flobc ops scale`` and ``flobc ops load-test``: set the number of running nodes, and measure different numbers."""
 
-from __future__ import annotations
-
 import contextlib
 import tempfile
 from collections.abc import Iterator

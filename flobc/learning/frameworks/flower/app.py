@@ -10,9 +10,6 @@ The calls use the process's default random generators and the app's global varia
 time may call an app.
 """
 
-from __future__ import annotations
-
-import inspect
 import logging
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -52,13 +49,14 @@ from flobc.learning.frameworks.flower.strategy_adapter import (
     get_node_id,
     read_metrics,
 )
+from flobc.learning.user_code.signatures import read_signature
 from flobc.text.did_you_mean import suggest
 
 NodeConfig = dict[str, Any]
 
 logger = logging.getLogger(__name__)
 
-_START_SIGNATURE = inspect.signature(Strategy.start)
+_START_SIGNATURE = read_signature(Strategy.start)
 _MAX_RETRIES = 10
 
 
@@ -275,7 +273,7 @@ def _recording_own_starts(calls: list[Mapping[str, Any]]) -> Iterator[None]:
     """Context manager: append to ``calls`` the arguments of each call of an overridden ``Strategy.start``."""
 
     def record(start: Callable[..., Any]) -> Callable[..., Any]:
-        signature = inspect.signature(start)
+        signature = read_signature(start)
 
         def replacement(*arguments: Any, **keywords: Any) -> Any:
             calls.append(signature.bind(*arguments, **keywords).arguments)

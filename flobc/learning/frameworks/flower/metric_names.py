@@ -4,8 +4,6 @@ Flower leaves the names to the app. Validators score updates by the loss, so a w
 for the whole, makes them reject honest updates. Only usual names count, or those that the user gives.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Keeps the global variables of a Flower app's server and clients apart."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator, Sequence

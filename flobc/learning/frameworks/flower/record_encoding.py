@@ -1,7 +1,5 @@
 """Encodes Flower's records as JSON, to store a client's state and its replies. Flower has no public function for it."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """What a Flower server wants its clients to do: the configuration of each round, and the central evaluation."""
 
-from __future__ import annotations
-
 import copy
 import logging
 import time

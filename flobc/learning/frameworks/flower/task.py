@@ -4,8 +4,6 @@ Each trainer calls the ClientApp's ``train`` with its own partition, and each va
 loads its data itself. So the ``Examples`` of this task only say which partition the app must load.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import sys

@@ -1,7 +1,5 @@
 """What a ``TorchTask`` tells its user if the metrics that it shows are missing or could mislead."""
 
-from __future__ import annotations
-
 from flobc.errors import UsageError
 from flobc.learning.frameworks.pytorch.dataset_batches import has_random_transforms
 from flobc.learning.frameworks.pytorch.objective_checks import OutputMeaning

@@ -1,7 +1,5 @@
 """Keep the last batches of a dataset's validation and test examples, which are the same in every read."""
 
-from __future__ import annotations
-
 import threading
 from collections import OrderedDict
 from collections.abc import Hashable, Sequence

@@ -1,7 +1,5 @@
 """Convert examples to torch tensors, and choose the order of the batches in training."""
 
-from __future__ import annotations
-
 import inspect
 import itertools
 import math
@@ -26,6 +24,7 @@ from flobc.learning.frameworks.pytorch.nested_labels import (
 from flobc.learning.task_api.lazy_array import LazyArray
 from flobc.learning.task_api.stopping import should_stop
 from flobc.learning.task_api.task import Examples, Indices, TrainSettings, describe_features, list_arrays
+from flobc.learning.user_code.signatures import read_signature
 from flobc.text.warning_once import warn_once
 
 Inputs = Any
@@ -154,7 +153,7 @@ def _takes_container(module: nn.Module, inputs: Inputs) -> bool:
     """Return whether a module has one parameter for all its inputs together, as in ``forward(self, batch)``."""
     if not inspect.ismethod(module.forward):  # TorchScript has no signature
         return False
-    parameters = [each for each in inspect.signature(module.forward).parameters.values() if each.name != "labels"]
+    parameters = [each for each in read_signature(module.forward).parameters.values() if each.name != "labels"]
     if len(parameters) != 1 or parameters[0].kind != inspect.Parameter.POSITIONAL_OR_KEYWORD:
         return False
     return not (isinstance(inputs, dict) and parameters[0].name in inputs)

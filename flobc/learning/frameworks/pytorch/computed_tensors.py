@@ -7,8 +7,6 @@ torch does not record where a tensor's values come from, so this follows rules (
 - Integers, zeros and running statistics are exact. Every other tensor may have been computed, and travels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain

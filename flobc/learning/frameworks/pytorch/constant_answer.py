@@ -1,7 +1,5 @@
 """Find out whether a model is better than one that gives every example the same answer."""
 
-from __future__ import annotations
-
 import hashlib
 import math
 from contextlib import suppress

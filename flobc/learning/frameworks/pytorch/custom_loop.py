@@ -1,7 +1,5 @@
 """Training loops that people bring, with any optimizer, schedule or loss."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from torch import nn

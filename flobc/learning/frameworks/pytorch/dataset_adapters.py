@@ -1,7 +1,5 @@
 """Data from people's own code: the loader of a task, and datasets of other libraries, which become arrays."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

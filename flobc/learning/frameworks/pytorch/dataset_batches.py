@@ -6,8 +6,6 @@ indices and its seed, not on the thread or worker that reads it, and a dataset n
 training, each batch has a new seed. In evaluation, each example has its index as its seed, so it is always the same.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -171,7 +169,7 @@ class DatasetBatches:
 
             collated = next(reads)  # one batch, or one for each example if their sizes differ
             batch_indices = [request.indices] if len(collated) == 1 else [[index] for index in request.indices]
-            batches = list(map(self._convert, collated, batch_indices))
+            batches = list(map(self._convert, collated, batch_indices, strict=True))
             if self.cache is not None:
                 self.cache.put(key, batches, len(requests))
             yield from batches

@@ -12,8 +12,6 @@ The result of a sum depends on how many threads compute it. So each worker whose
 :func:`~flobc.learning.frameworks.thread_limits.limit_threads`.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Iterable, Iterator

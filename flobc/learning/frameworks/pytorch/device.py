@@ -4,8 +4,6 @@ Torch is imported only when a GPU is requested or a device is used. So services 
 load it.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import re

@@ -6,8 +6,6 @@ layer gets the distinct tokens alone, and its results are copied to all position
 so nothing depends on the kind of attention. Losses and gradients stay the same, up to rounding.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any

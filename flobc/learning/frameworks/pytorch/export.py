@@ -5,8 +5,6 @@ again with another seed, and compares outputs. A task with a file is also built 
 compute other values at each import (ADR 68).
 """
 
-from __future__ import annotations
-
 import copy
 import logging
 import tempfile

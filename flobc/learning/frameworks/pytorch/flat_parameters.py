@@ -1,7 +1,5 @@
 """A thread's copy of a torch module, whose learnable state is one flat tensor."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Collection, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext

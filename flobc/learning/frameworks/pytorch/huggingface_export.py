@@ -8,8 +8,6 @@ so the caller can free the base first. transformers misreads some kinds of adapt
 None of these functions needs a task, and none changes the module that it gets.
 """
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import json

@@ -1,7 +1,5 @@
 """Read the models, tokenizers and processors of the library transformers."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 import warnings

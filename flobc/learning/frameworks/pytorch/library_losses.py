@@ -1,7 +1,5 @@
 """Recognise torch and MONAI losses, whose definitions say what a model's outputs and labels mean."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Mapping
 from contextlib import suppress

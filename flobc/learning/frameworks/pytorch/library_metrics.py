@@ -3,8 +3,6 @@
 A metric is recognised by the module that defines it, so that FLoBC needs neither torchmetrics nor MONAI.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 import re
@@ -18,6 +16,7 @@ from torch import Tensor
 from torch.nn import functional
 
 from flobc.learning.frameworks.pytorch.predictions import DECLARE, Predictions
+from flobc.learning.user_code.signatures import read_signature
 
 _TAKES_PROBABILITIES = re.compile(r"monai\.metrics\.(rocauc|average_precision|calibration|regression)")
 _NEEDS_POSITIVES = re.compile(r"f1|f_?beta|precision|recall|sensitivity|jaccard|dice|iou|hausdorff|surface")
@@ -49,7 +48,7 @@ def find_origin(metric: Any) -> str:
 def list_parameters(metric: Any) -> list[str]:
     """Return the names of a function's positional parameters, without optional ones after the second."""
     try:
-        parameters = inspect.signature(metric).parameters.values()
+        parameters = read_signature(metric).parameters.values()
     except ValueError:  # a function that is written in C
         return []
     positional = [each for each in parameters if each.kind in (each.POSITIONAL_ONLY, each.POSITIONAL_OR_KEYWORD)]

@@ -8,8 +8,6 @@ The module's own ``forward`` runs under ``vmap``. Meanwhile, each linear layer n
 output. The gradient of these zeros is that of the output.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Recognise the errors of a device or a library, which no change of the data or the model would fix."""
 
-from __future__ import annotations
-
 import re
 import traceback
 from collections.abc import Iterator

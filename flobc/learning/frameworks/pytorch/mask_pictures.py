@@ -1,7 +1,5 @@
 """Turn an image or a volume and its masks into a small picture."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -8,8 +8,6 @@ would depend on what the same thread computed before.
 recorded contents back into the same objects, so that all references stay valid.
 """
 
-from __future__ import annotations
-
 import argparse
 import copy
 import gc
@@ -456,7 +454,7 @@ class ModuleState:
 
 def _are_same(current: Collection[Any], saved: Collection[Any]) -> bool:
     """Return whether two collections hold the same objects in the same order."""
-    return len(current) == len(saved) and all(map(is_, current, saved))
+    return len(current) == len(saved) and all(map(is_, current, saved, strict=True))
 
 
 def _is_owned(value: object) -> bool:

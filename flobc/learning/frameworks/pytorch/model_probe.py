@@ -1,7 +1,5 @@
 """Train a module briefly to find out whether it draws random numbers, and which tensors it changes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 

@@ -3,8 +3,6 @@
 FLoBC does not know what they mean. It only passes them to the user's loss, model, loop and metrics.
 """
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Check before the first round that a model's outputs and the labels are what the loss takes them for."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Sequence
@@ -420,7 +418,7 @@ def _ignores_order(function: Callable[..., Any], outputs: Tensor, labels: Tensor
 
     try:
         return is_symmetric(binary_labels.view_as(labels)) and not is_symmetric(binary_labels.view_as(outputs))
-    except (RuntimeError, ValueError, TypeError, LookupError, ArithmeticError, AssertionError):
+    except RuntimeError, ValueError, TypeError, LookupError, ArithmeticError, AssertionError:
         return False  # the function does not accept the made-up values
 
 

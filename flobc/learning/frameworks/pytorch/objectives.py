@@ -1,7 +1,5 @@
 """Objectives: the loss that training minimises, and what the outputs of the model mean."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal, get_args

@@ -1,7 +1,5 @@
 """Compare the outputs of two modules that should be the same model, and name the constants in which they differ."""
 
-from __future__ import annotations
-
 import dataclasses
 import hashlib
 import math

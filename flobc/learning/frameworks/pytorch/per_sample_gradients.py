@@ -7,8 +7,6 @@ example, the module is restored, and its random numbers are seeded from the mode
 examples of a dataset always come one by one, because a ``collate_fn`` may pad or mix them.
 """
 
-from __future__ import annotations
-
 import hashlib
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """A torch task with layers that never leave their trainer."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase

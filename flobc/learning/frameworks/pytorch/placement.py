@@ -1,7 +1,5 @@
 """Where the tensors of a module lie: on the node's device, on devices that its builder chose, or in FSDP2 shards."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 from typing import Any

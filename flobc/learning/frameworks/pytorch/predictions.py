@@ -5,8 +5,6 @@ So outputs are read only if the loss defines their meaning, or an ``Objective`` 
 predictions, and no metric that needs them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Literal

@@ -5,8 +5,6 @@ torchmetrics and MONAI objects add up what they need. Functions need all outputs
 No metric is a mean of the metrics of batches or sites. A metric that the examples do not define is NaN.
 """
 
-from __future__ import annotations
-
 import copy
 import math
 import re

@@ -1,17 +1,13 @@
 """The running statistics of BatchNorm and similar layers: find them, freeze them, or replace them by a batch's own."""
 
-from __future__ import annotations
-
-from typing import Any, TypeVar
+from typing import Any
 
 from torch import nn
 
 _STATISTICS_NAMES = ("running_mean", "running_var")
 
-Module = TypeVar("Module", bound=nn.Module)
 
-
-def freeze_statistics(module: Module) -> Module:
+def freeze_statistics[Module: nn.Module](module: Module) -> Module:
     """Let all BatchNorm layers keep their running statistics, and use them in training too.
 
     Use this for a pretrained model. Otherwise each trainer normalises by its own batches, and the mean of the trainers'

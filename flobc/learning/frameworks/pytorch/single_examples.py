@@ -4,8 +4,6 @@ A loss that compares examples, such as Cox's or a contrastive one, is 0 or undef
 may be too large or too different for one batch, so their outputs are joined instead.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Iterable, Iterator

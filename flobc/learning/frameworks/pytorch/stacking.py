@@ -3,8 +3,6 @@
 ``vmap_training`` makes these passes. It is slow to import, so the decision is made without it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from flobc.learning.task_api.task import ModelInfo, TrainSettings

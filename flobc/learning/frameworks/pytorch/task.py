@@ -11,8 +11,6 @@ The other modules of this package do the work: ``training`` has the loop, ``repo
 ``export`` the files. ``task_checks``, ``objective_checks`` and ``advice`` have what a user is told about mistakes.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import threading

@@ -4,8 +4,6 @@ A task calls them when it loads its data, during the trial step that shows how i
 training. The checks of outputs and labels against the loss are in ``objective_checks``.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager

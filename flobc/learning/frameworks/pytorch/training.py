@@ -4,8 +4,6 @@ The optimizers here are not the classes of ``torch.optim``. Creating one of thos
 three seconds in every process.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Collection, Iterable, Sequence

@@ -7,8 +7,6 @@ Some models cannot be computed like this, for instance because they draw random 
 detects these models, and their copies are computed one by one.
 """
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

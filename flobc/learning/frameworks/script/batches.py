@@ -1,7 +1,5 @@
 """Counts the examples in what a script gives to its library, and moves its batches."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from numbers import Integral
 from typing import Any

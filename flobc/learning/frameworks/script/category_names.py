@@ -1,7 +1,5 @@
 """Finds the names that a model gives to the rows and columns of its weights. No output shows what a row stands for."""
 
-from __future__ import annotations
-
 import os
 from argparse import Namespace
 from collections.abc import Iterator, Mapping

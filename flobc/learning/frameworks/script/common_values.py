@@ -5,8 +5,6 @@ own value and reports a summary. The maker of a chain pools the summaries of the
 starts the scripts again. The file is then a part of the hashed code, so a site only reads it and releases nothing.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Sequence
@@ -269,7 +267,7 @@ def _pool(name: str, sites: Sequence[Statistics]) -> Statistics:
 
     decimal_places = [_DIGITS - 1 - math.floor(math.log10(deviation)) for deviation in std]
     return Statistics(
-        mean=list(map(round, mean.tolist(), decimal_places)),
-        std=list(map(round, std.tolist(), decimal_places)),
+        mean=list(map(round, mean.tolist(), decimal_places, strict=True)),
+        std=list(map(round, std.tolist(), decimal_places, strict=True)),
         columns=columns,
     )

@@ -1,7 +1,5 @@
 """Notices that a script evaluates a copy of its model, such as a moving average, which the chain lacks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

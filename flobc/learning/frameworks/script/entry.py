@@ -5,8 +5,6 @@ When the training begins, those that the script has not seeded itself become unp
 FLoBC.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import random
@@ -40,11 +38,11 @@ def renew_generators() -> None:
     import torch  # noqa: PLC0415 - a node imports this module, and needs no torch
 
     torch_has_common_seed = torch.initial_seed() == SEED
-    numpy_has_common_seed = getattr(np.random.get_bit_generator().seed_seq, "entropy", None) == SEED  # type: ignore[attr-defined]
+    numpy_has_common_seed = getattr(np.random.get_bit_generator().seed_seq, "entropy", None) == SEED
     if torch_has_common_seed:
         torch.seed()
     if numpy_has_common_seed:
-        np.random.set_bit_generator(np.random.MT19937())  # type: ignore[attr-defined]
+        np.random.set_bit_generator(np.random.MT19937())
     if is_python_ours():
         random.seed()
 
@@ -71,7 +69,7 @@ def _seed_generators(seed: int) -> None:
     import torch  # noqa: PLC0415 - as above
 
     random.seed(seed)
-    np.random.set_bit_generator(np.random.MT19937(seed))  # type: ignore[attr-defined]
+    np.random.set_bit_generator(np.random.MT19937(seed))
     torch.manual_seed(seed)
 
 

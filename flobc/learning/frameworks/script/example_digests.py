@@ -1,7 +1,5 @@
 """Digests of a script's examples, which show whether two copies split their data alike. They never leave the site."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress

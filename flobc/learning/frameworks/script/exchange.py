@@ -6,8 +6,6 @@ the node's requests to evaluate or save a model, until a request to train arrive
 weights in the script's module.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence

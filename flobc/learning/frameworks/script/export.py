@@ -1,7 +1,5 @@
 """Writes a script's model from inside its process. All ranks take part, and the first one writes."""
 
-from __future__ import annotations
-
 import copy
 import shutil
 import sys

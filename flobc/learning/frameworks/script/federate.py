@@ -1,8 +1,5 @@
 """The one call that makes a training script a trainer and a validator."""
 
-from __future__ import annotations
-
-import inspect
 import os
 import sys
 from collections.abc import Callable
@@ -13,6 +10,7 @@ from typing import Any
 
 from flobc.errors import UsageError
 from flobc.learning.frameworks.script.messages import FOLDER_VARIABLE
+from flobc.learning.user_code.signatures import read_signature
 from flobc.protocol.chain_metric import ChainMetric
 
 _LOOPS = {
@@ -101,7 +99,7 @@ def _join(model: Any, metric: ChainMetric | None, arguments: dict[str, Any]) -> 
         return None
 
     try:
-        inspect.signature(join).bind(exchange, model, **arguments)
+        read_signature(join).bind(exchange, model, **arguments)
     except TypeError as error:
         raise UsageError(f"flobc.federate for a {type(model).__name__}: {error}; see `flobc docs scripts`.") from None
     return join(exchange, model, **arguments)

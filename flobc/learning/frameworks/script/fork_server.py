@@ -7,8 +7,6 @@ later its exit code. The server runs no code of the script, and ends when the no
 The fork server of ``multiprocessing`` would get the node's variables, with its passwords, and import its main module.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import os
@@ -88,7 +86,7 @@ class ForkServer:
             our_end.sendall(json.dumps([arguments, str(directory), environment]).encode() + b"\n")
             watcher_replies = our_end.makefile()
             return Fork(int(watcher_replies.readline()), watcher_replies, output)
-        except (OSError, ValueError):  # without a server, sending fails, or the reply is empty and so no number
+        except OSError, ValueError:  # without a server, sending fails, or the reply is empty and so no number
             os.close(output)
             return None
         finally:

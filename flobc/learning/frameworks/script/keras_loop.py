@@ -1,7 +1,5 @@
 """Keras's ``fit`` with the torch backend. A callback counts its steps."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator
 from functools import partial

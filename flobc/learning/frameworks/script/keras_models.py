@@ -1,7 +1,5 @@
 """Lists a Keras 3 model's tensors under stable names. Its own names count the layers of the whole process."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Finds the numbers that a script's datasets give to their classes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import chain
 from typing import Any

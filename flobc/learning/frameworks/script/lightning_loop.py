@@ -1,9 +1,6 @@
 """Lightning's ``Trainer``. A callback counts its steps, and a second ``Trainer`` runs ``validation_step``."""
 
-from __future__ import annotations
-
 import copy
-import inspect
 from collections.abc import Mapping
 from functools import partial
 from importlib import import_module
@@ -14,6 +11,7 @@ from flobc.learning.frameworks.pytorch.output_comparison import digest_unsaved
 from flobc.learning.frameworks.script.batches import count_batch, count_examples, count_validation
 from flobc.learning.frameworks.script.exchange import OWN_RANKS, Exchange, Loop, Validation
 from flobc.learning.frameworks.script.seeded_outputs import StepFinishedError, ValidationStep
+from flobc.learning.user_code.signatures import read_signature
 
 
 def join(exchange: Exchange, trainer: Any, *, training: Any = None, validation: Any = None) -> None:
@@ -119,7 +117,7 @@ def _run_step(trainer: Any, batch: Any) -> None:
     batch = trainer.strategy.batch_to_device(trainer.precision_plugin.convert_input(batch))
 
     # After the batch, a step may take ``batch_idx`` and then ``dataloader_idx``.
-    parameters = inspect.signature(module.validation_step).parameters
+    parameters = read_signature(module.validation_step).parameters
     num_arguments = len(parameters) if "dataloader_idx" in parameters else min(len(parameters), 2)
     arguments = (batch, 0, 0)[:num_arguments]
 

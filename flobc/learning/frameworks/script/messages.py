@@ -4,10 +4,8 @@ Files also reach a job of a batch system on another machine, and need no port or
 message is written last and renamed into place, so the weights that belong to it are complete.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
-from typing import Literal, TypeVar
+from typing import Literal
 
 from pydantic import BaseModel, ConfigDict
 
@@ -101,15 +99,12 @@ class Reply(Message):
     format_problem: str = ""
 
 
-M = TypeVar("M", bound=Message)
-
-
 def is_present(path: Path) -> bool:
     """Return whether a file exists. This lists its folder, because network file systems cache missing names."""
     return path in path.parent.iterdir()
 
 
-def receive(kind: type[M], folder: Path) -> M | None:
+def receive[M: Message](kind: type[M], folder: Path) -> M | None:
     """Return and remove the message of this kind, or return None if there is none."""
     path = folder / kind.__name__
     if not is_present(path):

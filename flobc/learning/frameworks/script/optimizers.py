@@ -1,7 +1,5 @@
 """Decides which optimizer steps are the steps of a round, and resets optimizers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 from weakref import WeakSet

@@ -1,7 +1,5 @@
 """Notices that a script would replace the chain's model by older weights. Its update would then undo the others'."""
 
-from __future__ import annotations
-
 from typing import Any
 from weakref import WeakKeyDictionary
 

@@ -1,7 +1,5 @@
 """Starts a script with the site's launcher, exchanges messages with it, and says why it ended."""
 
-from __future__ import annotations
-
 import fcntl
 import logging
 import math
@@ -26,7 +24,16 @@ import psutil
 from flobc.errors import DataError, UsageError
 from flobc.learning.frameworks.script import entry
 from flobc.learning.frameworks.script.fork_server import Fork, ForkServer
-from flobc.learning.frameworks.script.messages import LOCK, STOP, VECTOR, M, Reply, Request, choose_pause_s, receive
+from flobc.learning.frameworks.script.messages import (
+    LOCK,
+    STOP,
+    VECTOR,
+    Message,
+    Reply,
+    Request,
+    choose_pause_s,
+    receive,
+)
 from flobc.learning.task_api.stopping import get_max_steps, should_stop
 from flobc.learning.task_api.task import Vector
 
@@ -179,7 +186,7 @@ class ScriptProcess:
         """Return the model that belongs to the script's last message, float32 of shape (D,)."""
         return np.fromfile(self.folder / VECTOR, np.float32)
 
-    def wait_for(self, kind: type[M], limit_s: float = math.inf) -> M:
+    def wait_for[M: Message](self, kind: type[M], limit_s: float = math.inf) -> M:
         """Return the next message. A script that prints nothing for ``limit_s`` meanwhile is ended.
 
         Raises:

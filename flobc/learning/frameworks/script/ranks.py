@@ -1,12 +1,8 @@
 """The ranks of a script. They talk through ``torch.distributed``, so only the first one needs to reach the node."""
 
-from __future__ import annotations
-
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from torch import Tensor, distributed
-
-T = TypeVar("T")
 
 
 class Ranks:
@@ -22,7 +18,7 @@ class Ranks:
         group = distributed.new_group(backend="gloo") if self._count > 1 else None
         self._group = cast("distributed.ProcessGroup | None", group)  # every rank is a member, so each gets a group
 
-    def share(self, value: T) -> T:
+    def share[T](self, value: T) -> T:
         """Return the first rank's value."""
         values = [value]
         if self._group is not None:
@@ -34,7 +30,7 @@ class Ranks:
         if self._group is not None:
             distributed.broadcast(tensor, src=0, group=self._group)
 
-    def gather(self, value: T) -> list[T]:
+    def gather[T](self, value: T) -> list[T]:
         """Return the values of all ranks."""
         values: list[Any] = [value] * self._count
         if self._group is not None:

@@ -1,7 +1,5 @@
 """Checks before round 1 that the numbers which validators certify are those of the chain's model on unseen data."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import chain
 

@@ -5,8 +5,6 @@ an output. So each script fills its model and a batch of the usual form with the
 validation step, and reduces the outputs of some layers to eight sums each. No value of the site's data enters them.
 """
 
-from __future__ import annotations
-
 import copy
 import textwrap
 from collections.abc import Callable, Iterator, Mapping, MutableMapping

@@ -6,8 +6,6 @@ or hangs, it is started again and the call is repeated. If it stops again before
 A trainer's script that reaches its regular end is finished, and never starts again.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import math

@@ -1,7 +1,5 @@
 """A loop that a person wrote with torch: alone, with DDP or FSDP2, or with accelerate. A hook counts its steps."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """The transformers ``Trainer``, and its subclasses such as trl's. A callback counts its steps."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from transformers import TrainerCallback, TrainingArguments

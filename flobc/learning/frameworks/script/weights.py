@@ -3,8 +3,6 @@
 A rank holds only one whole tensor at a time, so a model need not fit into the memory of one rank.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from contextlib import nullcontext

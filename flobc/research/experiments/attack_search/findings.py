@@ -1,7 +1,5 @@
 """Compare attacked runs with their baselines, and write the report of a search."""
 
-from __future__ import annotations
-
 import math
 import textwrap
 from collections.abc import Sequence

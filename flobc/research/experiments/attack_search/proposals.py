@@ -7,9 +7,6 @@ A proposal depends only on the seed, its number and the earlier results. Optuna 
 resumed search continues as if it had never stopped.
 """
 
-from __future__ import annotations
-
-import inspect
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -22,6 +19,7 @@ from optuna.distributions import BaseDistribution, CategoricalDistribution, Floa
 
 from flobc.config.parameters import spell
 from flobc.errors import UsageError
+from flobc.learning.user_code.signatures import read_signature
 from flobc.node.seeds import derive_seed
 from flobc.research.attacks.byzantine_validators import VALIDATOR_ATTACKS, ValidatorAttack
 from flobc.research.attacks.poisoning import Attack
@@ -114,7 +112,7 @@ def _add_defaults(attack_class: type[Any], starts: Sequence[Mapping[str, object]
     Raises:
         UsageError: If the attack's class searches an option that its constructor does not take.
     """
-    parameters = inspect.signature(attack_class).parameters
+    parameters = read_signature(attack_class).parameters
     declared_options = set(attack_class.search_space).union(*starts)
     unknown = declared_options - set(parameters) - set(_CLAIMS)
     if unknown:

@@ -1,7 +1,5 @@
 """Simulate the runs of a search, in this process or in workers. A process loads the data of a seed only once."""
 
-from __future__ import annotations
-
 import pickle
 import time
 from collections.abc import Iterable, Iterator

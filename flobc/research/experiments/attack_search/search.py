@@ -8,8 +8,6 @@ that are lucky with this seed. So the worst few are repeated with other seeds, a
 same call resumes a search, or extends it by more trials.
 """
 
-from __future__ import annotations
-
 import hashlib
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

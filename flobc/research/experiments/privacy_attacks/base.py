@@ -1,7 +1,5 @@
 """What an attacker starts from, and the interface of what it finds."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -8,8 +8,6 @@ The finding is compared with the examples from which the trainer learnt, and the
 from which no trainer learnt. The second result is what guessing achieves.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Recover examples by optimisation: search for inputs that would have caused the same change of the model."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import torch

@@ -1,7 +1,5 @@
 """Store small images in the JSON record of a trial."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Find out facts about private examples: their labels, whether an example is among them, and which classes prevail."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Compute which changes of the model a party knows from what it holds."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -168,7 +166,7 @@ def _read_update(engine: UpdateEngine, holdings: PartyView, update: bytes, opene
     chunk_size = engine.genesis.model.chunk_size
     try:
         return decode_update(engine.read(payload), engine.layout, engine.codec, chunk_size).update
-    except (NotFoundError, PayloadFault):
+    except NotFoundError, PayloadFault:
         return None
 
 

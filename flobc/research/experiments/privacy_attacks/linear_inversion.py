@@ -1,7 +1,5 @@
 """Recover examples from the change of a linear layer, and compare the reconstructions with the originals."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

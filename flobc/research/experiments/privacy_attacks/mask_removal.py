@@ -1,7 +1,5 @@
 """Try to remove the masks of a single update, with all masking keys that a party holds (spec/MASK.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import numpy as np

@@ -8,8 +8,6 @@ An attack gets an :class:`ObservedChange` and the :class:`BackgroundKnowledge` t
 them.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ Each position is a function of a finished chain. It takes what this party really
 topic, a key) and opens it as this party would. Whether an update is readable is never assumed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field, replace

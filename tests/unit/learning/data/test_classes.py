@@ -1,7 +1,5 @@
 """Labels of every shape are divided: numbers, findings, targets of a regression, sequences and masks."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Flower apps run on a chain without changes. Their small apps are in tests/support/flower_apps."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """What differs on a GPU. CI runs the tests with the marker ``gpu`` on the stand-in, in one process."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Metrics on the test set are those of scikit-learn, for every kind of answer."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """A model computes where its builder or the node puts it, and learns the same there as on the CPU."""
 
-from __future__ import annotations
-
 from importlib import import_module
 
 import numpy as np

@@ -1,7 +1,5 @@
 """FLoBC changes neither a user's modules nor the relation of their generators, and its shortcuts change no result."""
 
-from __future__ import annotations
-
 import random
 from importlib import import_module
 

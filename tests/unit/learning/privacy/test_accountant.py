@@ -1,7 +1,5 @@
 """What private updates give away, compared with another library and with the definition (PRIV-15)."""
 
-from __future__ import annotations
-
 import json
 from math import exp
 from pathlib import Path

@@ -76,7 +76,7 @@ def in_train_many(call):
 
         def train_many(self, vectors, shards, settings, seeds):
             call()
-            return list(map(self.train, vectors, shards, [settings] * len(seeds), seeds))
+            return list(map(self.train, vectors, shards, [settings] * len(seeds), seeds, strict=True))
 
         def evaluate_many(self, vectors, examples):
             return [self.evaluate(vector, examples) for vector in vectors]

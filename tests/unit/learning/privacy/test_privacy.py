@@ -1,7 +1,5 @@
 """Steps of gradient descent that hide every single example (PRIV-12 to PRIV-14)."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 import torch

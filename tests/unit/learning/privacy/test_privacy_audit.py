@@ -3,8 +3,6 @@
 This follows theorem 3.1 of Steinke, Nasr and Jagielski 2023, "Privacy auditing with one (1) training run".
 """
 
-from __future__ import annotations
-
 from math import log
 
 import numpy as np

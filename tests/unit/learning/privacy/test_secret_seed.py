@@ -1,7 +1,5 @@
 """PRIV-14: others cannot compute the noise that a task's own code draws, even if they know all settings of the run."""
 
-from __future__ import annotations
-
 import pickle
 import random
 import shutil

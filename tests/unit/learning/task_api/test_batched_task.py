@@ -1,7 +1,5 @@
 """Several models at once: the results of one by one, whichever way a task computes them."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The comparison of numbers from two machines."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 
@@ -57,5 +55,5 @@ def test_bfloat16_may_differ_by_one_step():
 def test_no_constant_lies_at_the_edge_of_its_digest():
     """CHAIN-19. These values cross several edges of each grid."""
     digests = [digest_numbers([value, -2.0]) for value in np.linspace(1, 1.001, 1000)]
-    assert all(map(is_same_constant, digests, digests[1:]))
+    assert all(map(is_same_constant, digests, digests[1:], strict=False))
     assert not is_same_constant(digests[0], digests[-1])

@@ -1,7 +1,5 @@
 """The variants of Fashion-MNIST for studies of parties whose data differ. They read Debian's package."""
 
-from __future__ import annotations
-
 import copy
 from pathlib import Path
 

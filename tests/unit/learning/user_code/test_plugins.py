@@ -1,7 +1,5 @@
 """A user's attacks and rules run like shipped ones, and a chain never makes a program import them."""
 
-from __future__ import annotations
-
 import json
 import os
 import py_compile

@@ -1,7 +1,5 @@
 """What plug-ins know and keep (CHAIN-48, CHAIN-49), given as functions as in a notebook."""
 
-from __future__ import annotations
-
 import itertools
 import statistics
 import sys

@@ -1,7 +1,5 @@
 """CHAIN-30: what the digest of a task's code depends on, and what it does not."""
 
-from __future__ import annotations
-
 import hashlib
 import importlib
 import py_compile

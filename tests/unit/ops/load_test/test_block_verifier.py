@@ -1,7 +1,5 @@
 """A load test verifies each new block once, and no old one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A load test's scenario simulates the measured system, also with other numbers of nodes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A load test concludes only what its measurements support."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """No update is lost or counted twice: what blocks decide against what the topic holds."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,7 +1,5 @@
 """Scaling a release through the API: what is patched, what is refused, and when it is ready."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import closing

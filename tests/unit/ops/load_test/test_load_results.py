@@ -1,7 +1,5 @@
 """Results of measurements: intervals, percentiles, efficiency, the curve, and which points are left out of it."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """Scaling a system on this machine: what its chain allows, and what it would take to have more."""
 
-from __future__ import annotations
-
 import dataclasses
 from pathlib import Path
 

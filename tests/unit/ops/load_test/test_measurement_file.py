@@ -1,7 +1,5 @@
 """Measurements are kept one by one, and those of one plan never pass for another's."""
 
-from __future__ import annotations
-
 import dataclasses
 from pathlib import Path
 

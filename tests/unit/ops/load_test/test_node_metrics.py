@@ -1,7 +1,5 @@
 """What a load test reads from the metrics ports of nodes, and what it may write there."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 

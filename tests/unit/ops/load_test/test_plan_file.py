@@ -1,7 +1,5 @@
 """A load plan's file: what it may say, and that every mistake is named with its line and key."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

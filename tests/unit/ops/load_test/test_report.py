@@ -1,7 +1,5 @@
 """A load test's report: every form says the same, and marked points are told apart."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -1,7 +1,5 @@
 """The order of a load test's measurements, its estimate of the time left, and where its time went."""
 
-from __future__ import annotations
-
 from flobc.ops.load_test.plan import LoadPlan, LoadStep, Window, load_load_plan
 from flobc.ops.load_test.timetable import (
     USUAL_RELEASE_S,

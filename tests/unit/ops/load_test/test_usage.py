@@ -1,7 +1,5 @@
 """What a local system and its machine use, as the kernel counts it."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

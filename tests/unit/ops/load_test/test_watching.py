@@ -1,7 +1,5 @@
 """Following a chain: when each block came, how long nothing may come, and a chain that breaks."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterator
 

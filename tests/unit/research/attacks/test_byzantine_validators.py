@@ -1,7 +1,5 @@
 """What f dishonest validators of 3f + 1 can do to a chain: nothing that an honest one could not have done (CHAIN-5)."""
 
-from __future__ import annotations
-
 import pytest
 
 from flobc.adapters.filesystem.stores import FileBlocks

@@ -1,7 +1,5 @@
 """Comparisons within an experiment: the worst of several attacks, a baseline, and the honest trainers alone."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

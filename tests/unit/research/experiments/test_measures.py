@@ -1,7 +1,5 @@
 """Each measure equals a value that is computed from the stored chain by other means."""
 
-from __future__ import annotations
-
 import statistics
 from pathlib import Path
 

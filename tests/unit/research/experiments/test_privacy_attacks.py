@@ -1,7 +1,5 @@
 """Privacy attacks on updates whose private examples are known, and on changes that have nothing to do with them."""
 
-from __future__ import annotations
-
 import dataclasses
 from functools import partial
 

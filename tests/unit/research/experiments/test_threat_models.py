@@ -1,7 +1,5 @@
 """What each party of a real chain can compute from what it holds, without any attack."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

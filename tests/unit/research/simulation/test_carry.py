@@ -1,7 +1,5 @@
 """Trainers train during the pause, and a run charges them for each step that they take (ROUND-31)."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

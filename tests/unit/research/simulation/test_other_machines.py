@@ -1,7 +1,5 @@
 """A chain that one machine has made is joined, resumed and exported on another, whose last bits differ (CHAIN-19)."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Updates from the oldest base that is allowed, all of a trainer's quota at once: what the rules leave of them."""
 
-from __future__ import annotations
-
 import pytest
 
 from flobc.adapters.filesystem.stores import FileBlocks

@@ -1,7 +1,5 @@
 """A flood of newcomers that all attack: caps on joining, and the share that probation leaves them."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

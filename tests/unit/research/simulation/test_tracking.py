@@ -1,7 +1,5 @@
 """``track`` tells an experiment tracker what the history says, and where the chain is."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A dishonest validator is an honest one whose scorer and log are wrapped."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from dataclasses import replace
 from types import SimpleNamespace

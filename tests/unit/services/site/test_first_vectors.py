@@ -1,7 +1,5 @@
 """A site compares the first model that it receives with the one that the study's task builds (STUDY-34)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

@@ -111,7 +111,7 @@ def test_intervals_of_the_auc_cover_the_truth_at_unequal_sites_and_pooled():
         is_event = generator.random(size) < 0.3
         return estimators.compute_auc(generator.normal(distance * is_event), is_event).estimate(np.arange(size))
 
-    studies = [list(map(draw, sizes, distances)) for _ in range(1000)]
+    studies = [list(map(draw, sizes, distances, strict=True)) for _ in range(1000)]
     ends = np.array(
         [[compute_interval(each, LOGIT).ends for each in (*sites, pool(sites, sizes))] for sites in studies]
     )
