@@ -18,6 +18,7 @@ from flobc.config.run_settings import RunSettings
 from flobc.config.value_types import digest, expand_path
 from flobc.errors import UsageError
 from flobc.extras import explaining_missing_extras
+from flobc.learning.task_api.capabilities import has_members
 from flobc.learning.task_api.task import Task
 from flobc.learning.user_code import plugins
 from flobc.model_export.folder import is_model_folder, is_study_folder
@@ -197,7 +198,8 @@ def _validate_types(settings: object, task: object, scenario: object, callbacks:
     """Raise ``UsageError`` if one of these arguments of ``run`` has the wrong type."""
     _require_type("scenario", scenario, (str, PathLike, Mapping), "a path or a dictionary")
     _require_type("settings", settings, RunSettings, 'RunSettings; to name a task, write run(task="digits")')
-    _require_type("task", task, (str, Task), _EXPECTED_TASK)
+    if not has_members(task, Task):
+        _require_type("task", task, str, _EXPECTED_TASK)
     _require_type("observer", observer, Observer, "an Observer")
 
     is_list_of_functions = isinstance(callbacks, Sequence) and all(map(callable, callbacks))

@@ -5,11 +5,15 @@ from pathlib import Path
 
 from flobc.adapters.grpc import TlsSettings
 
+AUTHORITY_USAGE = ("-addext", "keyUsage=critical,keyCertSign")
+"""Python trusts no authority without it."""
+
 
 def build_authority(folder: Path) -> Path:
     """A new authority in a new folder; returns its certificate."""
     folder.mkdir()
-    _openssl(folder, "req", "-x509", *_NEW_KEY, "-keyout", "ca.key", "-out", "ca.pem", "-days", "90", "-subj", "/CN=ca")
+    files = ("-keyout", "ca.key", "-out", "ca.pem")
+    _openssl(folder, "req", "-x509", *_NEW_KEY, *AUTHORITY_USAGE, *files, "-days", "90", "-subj", "/CN=ca")
     return folder / "ca.pem"
 
 

@@ -17,12 +17,12 @@ This is algorithm 1 of Abadi et al. 2016, with all examples in each step.
 import hashlib
 from dataclasses import dataclass
 from math import sqrt
-from typing import Protocol, runtime_checkable
+from typing import Protocol
 
 import numpy as np
 
 from flobc.errors import UsageError
-from flobc.learning.task_api.capabilities import GradientTask, has_capability
+from flobc.learning.task_api.capabilities import GradientTask, has_capability, has_members
 from flobc.learning.task_api.stopping import should_stop
 from flobc.learning.task_api.task import Examples, Task, Vector
 from flobc.numerics.numba_support import Float32s, Int64s, kernel
@@ -52,7 +52,6 @@ class Mechanism:
         return _EXAMPLES_PER_NOISE * self.noise * sqrt(sqrt(size)) / sqrt(self.trainers)
 
 
-@runtime_checkable
 class _SummingTask(Protocol):
     """One of FLoBC's own tasks, whose gradients may lie on another device."""
 
@@ -113,7 +112,7 @@ def train_privately(
         The model after the step, as float32 of shape (D,). For ``should_stop``, each example counts as a step. A
         stopped training returns ``vector``, because the privacy account covers no sum of only some examples.
     """
-    if isinstance(task, _SummingTask):
+    if has_members(task, _SummingTask):
         gradient_sum = task.sum_clipped_gradients(vector, examples, mechanism.clip)
     else:
         gradient_sum = sum_clipped(get_gradient_task(task), vector, examples, mechanism.clip)

@@ -10,7 +10,7 @@ Only the Protocols that ``flobc`` exports are public. The others connect our own
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Literal, Protocol, TypeIs
+from typing import Any, Literal, Protocol, TypeIs, get_protocol_members
 
 import numpy as np
 import numpy.typing as npt
@@ -581,6 +581,19 @@ CAPABILITIES: Mapping[type, tuple[str, ...]] = {
 """Every Protocol of this module, with the names of its members."""
 
 
+def has_members[Kind](item: object, kind: type[Kind]) -> TypeIs[Kind]:
+    """Return whether ``item`` has all members of the Protocol ``kind``.
+
+    Unlike ``isinstance``, this also sees the members that a wrapper passes on with ``__getattr__``.
+    """
+    return all(_has_member(item, name) for name in get_protocol_members(kind))
+
+
+def _has_member(item: object, name: str) -> bool:
+    # The class is asked first, because asking the object would compute its properties.
+    return hasattr(type(item), name) or hasattr(item, name)
+
+
 def has_capability[Capability](task: object, kind: type[Capability]) -> TypeIs[Capability]:
     """Return whether ``task`` has all members of the Protocol ``kind``.
 
@@ -588,8 +601,7 @@ def has_capability[Capability](task: object, kind: type[Capability]) -> TypeIs[C
         UsageError: It has only some of them.
     """
     members = CAPABILITIES[kind]
-    # The class is asked first, because asking the object would compute its properties.
-    missing = [name for name in members if not (hasattr(type(task), name) or hasattr(task, name))]
+    missing = [name for name in members if not _has_member(task, name)]
     if not missing:
         return True
     if len(missing) == len(members):

@@ -8,7 +8,7 @@ from pathlib import Path
 from flobc.errors import UsageError
 from flobc.extras import explaining_missing_extras, require_extras
 from flobc.learning.data.task_uri import PREFIX, parse_data_name, validate_paths
-from flobc.learning.task_api.capabilities import validate_capabilities
+from flobc.learning.task_api.capabilities import has_members, validate_capabilities
 from flobc.learning.task_api.task import Task, TrainSettings
 from flobc.learning.tasks.synthetic import SyntheticOptions, build_synthetic_task
 from flobc.learning.user_code.importing import (
@@ -143,7 +143,7 @@ def _import_file(path: Path, attribute: str) -> Task:
         return _import_task(path.stem, attribute, folder)
 
     namespace = vars(import_module(path.stem, folder))
-    names = [name for name, item in namespace.items() if not inspect.isclass(item) and isinstance(item, Task)]
+    names = [name for name, item in namespace.items() if not inspect.isclass(item) and has_members(item, Task)]
     if len({id(namespace[name]) for name in names}) == 1:  # one task may have several names
         return _check_task(namespace[names[0]], f"{path}:{names[0]}")
 
@@ -165,7 +165,7 @@ def _check_task(candidate: object, path: str) -> Task:
         missing.append("name")
     if not isinstance(getattr(candidate, "default_settings", None), TrainSettings):
         missing.append("default_settings")
-    if missing or not isinstance(candidate, Task):
+    if missing or not has_members(candidate, Task):
         raise UsageError(f"{path} is not a task: it lacks {', '.join(missing)}; see `flobc docs own-model`.")
 
     validate_capabilities(candidate)

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Any, Protocol, runtime_checkable
+from typing import Any, Protocol
 
 import numpy as np
 
@@ -17,7 +17,7 @@ from flobc.learning.data.site_results import train_alone
 from flobc.learning.data.table_encoding import TableEncoding, read_encoding
 from flobc.learning.data.task_uri import TaskUri, has_time, list_classes, resolve
 from flobc.learning.task_api.calls import evaluate_with_metric, get_chain_metric
-from flobc.learning.task_api.capabilities import Outcomes, PredictingTask, has_capability
+from flobc.learning.task_api.capabilities import Outcomes, PredictingTask, has_capability, has_members
 from flobc.learning.task_api.task import Examples, Indices, Splits, Task, TrainSettings, Vector, concatenate
 from flobc.protocol.chain_metric import ChainMetric
 from flobc.protocol.genesis import ModelSpec
@@ -63,14 +63,12 @@ class Alone:
     rounds: Sequence[TrainSettings]
 
 
-@runtime_checkable
 class _TaskWithoutCode(Protocol):
     def get_encoding(self) -> Mapping[str, Any]: ...
 
     def read_rows(self) -> TableRows | None: ...
 
 
-@runtime_checkable
 class _TaskWithPersons(Protocol):
     def get_persons(self) -> tuple[Indices, ...]: ...
 
@@ -164,9 +162,9 @@ def measure_script(
 
 def read_origin(task: Task) -> tuple[Mapping[str, Any], Origin]:
     """Return the encoding and the origin of the data of a no-code task. For other tasks, both are empty."""
-    if not isinstance(task, _TaskWithoutCode):
+    if not has_members(task, _TaskWithoutCode):
         return {}, ()
-    if isinstance(task, _TaskWithPersons):
+    if has_members(task, _TaskWithPersons):
         return task.get_encoding(), task.get_persons()
     return task.get_encoding(), task.read_rows() or ()
 

@@ -4,6 +4,8 @@ import json
 import subprocess
 from pathlib import Path
 
+from tests.support.certificates import AUTHORITY_USAGE
+
 ADDRESS = "10.200.0.1"
 """Where the node is, on the loopback interface: pods reach it there, and nothing outside this machine does."""
 
@@ -47,7 +49,8 @@ def _write_certificates(pki: Path) -> None:
     _openssl(pki, "genrsa", "-out", "sa.key", "2048")
     _openssl(pki, "rsa", "-in", "sa.key", "-pubout", "-out", "sa.pub")
     new = ("-newkey", "rsa:2048", "-nodes")
-    _openssl(pki, "req", "-x509", *new, "-keyout", "ca.key", "-out", "ca.crt", "-subj", "/CN=test-ca", "-days", "365")
+    files = ("-keyout", "ca.key", "-out", "ca.crt")
+    _openssl(pki, "req", "-x509", *new, *AUTHORITY_USAGE, *files, "-subj", "/CN=test-ca", "-days", "365")
     (pki / "names").write_text(_NAMES)
     for name, subject in (("apiserver", "/O=system:masters/CN=kube-apiserver"), ("kubelet", f"/CN={NAME}")):
         _openssl(pki, "req", *new, "-keyout", f"{name}.key", "-out", f"{name}.csr", "-subj", subject)

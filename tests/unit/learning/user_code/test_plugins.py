@@ -296,6 +296,14 @@ def test_a_run_uses_the_users_attack_and_rule() -> None:
     assert not Path("imported").exists()
 
 
+def test_annotations_may_name_types_that_only_a_type_checker_imports() -> None:
+    Path("typed.py").write_text(
+        "def mean(context: Context, factor: float = 1):\n    return factor * context.vectors.mean(axis=0)\n"
+    )
+    result = flobc.run(**RUN, aggregator="typed:mean:factor=0.5")
+    assert result.state.head.header.rule.startswith("typed:mean:factor=0.5")
+
+
 def test_a_rule_that_needs_more_updates_is_replaced_and_the_block_says_so() -> None:
     """AGG-26, AGG-36."""
     result = flobc.run(**RUN, aggregator="mine:lowest:needs=5")

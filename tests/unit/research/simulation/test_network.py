@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from flobc.config.file_validation import Model
+from flobc.config.file_validation import FileModel
 from flobc.research.simulation.distributions import Constant, Uniform
 from flobc.research.simulation.network import Network, Node, Span
 from flobc.research.simulation.scenario import LinkScenario, NetworkScenario, ServerLinkScenario
@@ -12,7 +12,7 @@ LINK = LinkScenario(latency=Constant(value=20), jitter=0, up=Constant(value=1_00
 QUIET = NetworkScenario(trainers=LINK, validators=ServerLinkScenario(latency=Constant(value=5), jitter=0))
 
 
-def replace(model: Model, **changes: Any) -> Model:
+def replace[Model: FileModel](model: Model, **changes: Any) -> Model:
     return model.model_copy(update=changes)
 
 
