@@ -25,6 +25,8 @@ OURS = "FLoBC"
 BASELINE = "baseline"
 PEER_ENVIRONMENT = ROOT / ".bench" / "torchft"
 PEER_REQUIREMENTS = ROOT / "bench" / "peers" / "torchft-requirements.txt"
+PEER_PYTHON = "python3.13"
+"""The newest for which torchft has a wheel. uv downloads it if it is missing."""
 PEER_TIMEOUT_S = 600
 
 Pass = dict[str, Results]
@@ -111,7 +113,7 @@ def parse_options() -> argparse.Namespace:
 def prepare_peers() -> Path:
     """Return the Python of the peers' environment, which is created if it is missing."""
     try:
-        return ensure_environment(PEER_ENVIRONMENT, PEER_REQUIREMENTS)
+        return ensure_environment(PEER_ENVIRONMENT, PEER_REQUIREMENTS, PEER_PYTHON)
     except PeerError as error:
         raise SystemExit(f"{error} --no-peers leaves them out.") from error
 

@@ -17,11 +17,13 @@ class PeerError(Exception):
     """Raised if a peer cannot be measured on this machine. The message is shown to users."""
 
 
-def ensure_environment(environment: Path = ENVIRONMENT, requirements: Path = REQUIREMENTS) -> Path:
+def ensure_environment(
+    environment: Path = ENVIRONMENT, requirements: Path = REQUIREMENTS, base_python: str = sys.executable
+) -> Path:
     """Return the Python interpreter of a peer's environment, by default Flower's. Create the environment if needed.
 
     The file ``complete`` is written last. It contains the Python version and a digest of the requirements. If it is
-    missing or differs, the environment is created again.
+    missing or differs, the environment is created again. ``base_python`` is the program that it is made from.
 
     Raises:
         PeerError: If the environment cannot be created.
@@ -35,7 +37,7 @@ def ensure_environment(environment: Path = ENVIRONMENT, requirements: Path = REQ
     start_s = time.monotonic()
     print_progress(f"making an environment in {environment} (once; that of Flower takes about 400 MB)")
     shutil.rmtree(environment, ignore_errors=True)
-    for command in build_commands(environment, requirements):
+    for command in build_commands(environment, requirements, base_python):
         print_progress(" ".join(command))
         run_step(command)
 
@@ -49,17 +51,17 @@ def compute_stamp(requirements: Path) -> str:
     return f"python {sys.version_info.major}.{sys.version_info.minor} pins {digest}\n"
 
 
-def build_commands(environment: Path, requirements: Path) -> list[list[str]]:
+def build_commands(environment: Path, requirements: Path, base_python: str) -> list[list[str]]:
     """Return the commands that create the environment and install the requirements, with uv if it is available."""
     python = str(environment / "bin" / "python")
     uv = find_uv()
     if uv is None:
         return [
-            [sys.executable, "-m", "venv", str(environment)],
+            [base_python, "-m", "venv", str(environment)],
             [python, "-m", "pip", "install", "--quiet", "-r", str(requirements)],
         ]
     return [
-        [uv, "venv", "--quiet", "--python", sys.executable, str(environment)],
+        [uv, "venv", "--quiet", "--python", base_python, str(environment)],
         [uv, "pip", "install", "--quiet", "--compile-bytecode", "--python", python, "-r", str(requirements)],
     ]
 
