@@ -206,7 +206,10 @@ def test_byte_rates_are_set_for_every_user(kafka: SecureKafka, tmp_path: Path) -
     )
 
     java = f'exec java -Xmx128m -XX:TieredStopAtLevel=1 -cp "{fetch_jars()}/*"'
-    for name, text in {"kafka-configs.sh": f'{java} kafka.admin.ConfigCommand "$@"', "kafka-acls.sh": "exit 0"}.items():
+    for name, text in {
+        "kafka-configs.sh": f'{java} org.apache.kafka.tools.ConfigCommand "$@"',
+        "kafka-acls.sh": "exit 0",
+    }.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
         (tmp_path / name).chmod(0o755)
     rates = {"TRAINER_BYTES_PER_S": "123456", "UPDATE_BYTES": "2345670"}

@@ -70,7 +70,7 @@ def read_java_version() -> int:
 
 
 def fetch_jars() -> Path:
-    """Return the folder with Kafka's jars. The first call downloads them with Maven (60 MB).
+    """Return the folder with Kafka's jars. The first call downloads them with Maven (45 MB).
 
     Raises:
         UsageError: If the download fails.
