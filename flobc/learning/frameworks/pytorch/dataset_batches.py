@@ -8,6 +8,7 @@ training, each batch has a new seed. In evaluation, each example has its index a
 
 import hashlib
 import itertools
+import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
@@ -333,11 +334,20 @@ def _start_workers(reader: _Reader, user_loader: DataLoader[Any]) -> Iterator[li
         num_workers=user_loader.num_workers,
         worker_init_fn=user_loader.worker_init_fn,
         prefetch_factor=user_loader.prefetch_factor,
-        multiprocessing_context=user_loader.multiprocessing_context,
+        multiprocessing_context=user_loader.multiprocessing_context or _choose_start_method(),
         timeout=user_loader.timeout,
     )
     with own_randomness(0):  # no other thread is inside the dataset while the workers get their copies
         return iter(loader)
+
+
+def _choose_start_method() -> str | None:
+    """Return how workers start if their loader does not say it: on Linux as forks, unless the program spawns them.
+
+    Workers start for each pass. With Python's default, a fork server, each would import torch and the task again.
+    """
+    is_spawned = torch.multiprocessing.get_start_method(allow_none=True) == "spawn"
+    return "fork" if sys.platform == "linux" and not is_spawned else None
 
 
 def _leave_unchanged(result: Any) -> Any:
