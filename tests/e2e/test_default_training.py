@@ -68,7 +68,7 @@ def test_the_preset_exact_reaches_the_pooled_coefficients():
 
     train = get_task(TASK).load(DataSource(seed=7)).train
     inputs = np.c_[train.features, np.ones(len(train))]
-    pooled = LogisticRegression(C=1e12, fit_intercept=False, solver="newton-cholesky", tol=1e-10)
+    pooled = LogisticRegression(alpha=1e-12, fit_intercept=False, solver="newton-cholesky", tol=1e-10)
     variances = pooled.fit(inputs, train.labels).predict_proba(inputs).prod(1)
     errors = np.sqrt(np.diag(np.linalg.inv(inputs.T * variances @ inputs)))
     assert np.max(np.abs(second - first - pooled.coef_[0]) / errors) < 0.1

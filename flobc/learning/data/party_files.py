@@ -4,9 +4,6 @@ import json
 import logging
 import os
 import tempfile
-import tokenize
-import zipfile
-import zlib
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
@@ -95,19 +92,6 @@ _FORMAT = "flobc-shards-1"
 _FEATURE_PREFIX = "features."
 """Prefix of array names in an archive whose examples have several named features."""
 
-# numpy and zipfile raise these errors if an archive is damaged
-_NPZ_ERRORS = (
-    OSError,
-    ValueError,
-    TypeError,
-    EOFError,
-    RuntimeError,
-    SyntaxError,
-    zipfile.BadZipFile,
-    zlib.error,
-    tokenize.TokenError,
-)
-
 
 @dataclass(frozen=True)
 class PartyFile:
@@ -189,7 +173,7 @@ def read_npz(path: Path) -> Examples:
                 name for name in names if name in ("features", "labels") or name.startswith(_FEATURE_PREFIX)
             ]
             arrays = {name: archive[name] for name in wanted_names}
-    except (*_NPZ_ERRORS, MemoryError) as error:
+    except Exception as error:  # the errors of zipfile and NumPy for a damaged file have no common class
         raise DataError(f"Cannot read {path} as a numpy archive of plain numbers: {error}.") from error
 
     named_features = {

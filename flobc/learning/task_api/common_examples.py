@@ -9,8 +9,6 @@ They are not secret: every validator gets them, and attackers are assumed to kno
 
 import hashlib
 import io
-import zipfile
-import zlib
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
@@ -27,7 +25,6 @@ FILE_NAME = "common-examples.npz"
 """Name of their file, which lies beside the genesis."""
 
 _FEATURES = "features."
-_NPZ_ERRORS = (OSError, ValueError, EOFError, KeyError, MemoryError, zipfile.BadZipFile, zlib.error)
 
 
 @dataclass(frozen=True, eq=False)
@@ -143,7 +140,7 @@ def decode_common_examples(data: bytes) -> CommonExamples:
             arrays = {name.removeprefix(_FEATURES): archive[name] for name in archive if name.startswith(_FEATURES)}
             features = arrays.get("", arrays)  # a model's only input has no name
             common = CommonExamples(Examples(features, archive["labels"]), archive["counts"])
-    except _NPZ_ERRORS as error:
+    except Exception as error:  # the errors of zipfile and NumPy for a damaged file have no common class
         raise DataError(f"The common examples are damaged ({error}).") from error
 
     counts = common.counts
