@@ -266,8 +266,10 @@ def test_one_command_continues_the_chain_of_a_release(with_newcomer: Release, tm
     old_chain = read_head(release).chain
 
     # One validator of two is no quorum, so the chain stands still as after split seals. The upgrade restores the other.
-    release.scale("validator", 1)
-    release.kubectl("wait", "--for=delete", f"pod/{release.name}-validator-1", "--timeout=120s", timeout_s=PATIENCE_S)
+    pod = f"pod/{release.name}-validator-1"
+    release.kubectl("set", "image", pod, "validator=absent:0")
+    is_down = "--for=jsonpath={.status.containerStatuses[0].started}=false"
+    release.kubectl("wait", is_down, pod, "--timeout=120s", timeout_s=PATIENCE_S)
 
     options = ["--release", release.release, "--namespace", release.namespace, "--chart", str(CHART), "--json"]
     command = [sys.executable, "-m", "flobc.cli.main", "ops", "continue-chain", *options]
