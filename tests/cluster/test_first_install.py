@@ -29,6 +29,8 @@ BLOCKS = 1000
 SAMPLE_S = 10
 """A kubelet renews its statistics about so often."""
 MIB = 1 << 20
+CUDA_MIB = 128
+"""What docs/operate/kubernetes.md adds to a trainer or a validator if its image has torch with CUDA."""
 PLAN = f"""\
 name: A short load test
 steps: [{{trainers: 2, validators: 1}}, {{trainers: 3, validators: 1}}]
@@ -180,6 +182,13 @@ def read_statistics(release: Release) -> list[dict[str, Any]]:
     return [pod for pod in pods if pod["podRef"]["namespace"] == release.namespace]
 
 
+def count_pods_with_cuda(release: Release) -> int:
+    """The default images have none. The test node takes torch with CUDA if it can get no other."""
+    ask = ("python", "-c", "import torch; print(bool(torch.version.cuda))")
+    pods = [(pod, role) for role in ("trainer", "validator") for pod in release.list_ready(role)]
+    return sum(release.kubectl("exec", pod, "-c", role, "--", *ask).strip() == "True" for pod, role in pods)
+
+
 def test_the_default_release_needs_no_more_memory_than_it_requests(release: Release, tmp_path: Path) -> None:
     start_s = time.time()
     release.install(tmp_path, {})
@@ -204,6 +213,6 @@ def test_the_default_release_needs_no_more_memory_than_it_requests(release: Rele
         end="",
     )
     assert len(peak) >= len(containers)
-    assert sum(peak.values()) <= requested_mib
+    assert sum(peak.values()) <= requested_mib + CUDA_MIB * count_pods_with_cuda(release)
     assert release.count_restarts() == 0
     assert release.verify()["height"] >= BLOCKS
