@@ -142,7 +142,7 @@ def describe_convergence(
         annotations: The chain's planned rounds and its study. A study gets no advice, because its settings are fixed.
         coverage: How much of the training data has a trainer, or None if the caller does not know.
     """
-    evidence = f"the validators' loss has not fallen in the {BLOCKS} blocks up to {height}"
+    evidence = f"the validators' loss has not fallen noticeably in the {BLOCKS} blocks up to {height}"
     if coverage is not None and coverage.unused:
         finding = (
             f"The model may have converged on only part of the data: {evidence}, but {coverage.describe()}. "
