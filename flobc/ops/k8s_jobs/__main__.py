@@ -13,10 +13,11 @@ code  meaning
 """
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pkgutil import resolve_name
 
-from flobc.errors import FlobcError, TransientError
+from flobc.errors import FlobcError, TransientError, UsageError
+from flobc.version import __version__
 
 JOBS = {
     "prepare-genesis": "genesis:prepare_genesis",
@@ -36,13 +37,23 @@ the Kubernetes library takes a second and 72 MB to import."""
 
 def main(arguments: Sequence[str]) -> int:
     """Run a Job and return the exit code."""
-    job = resolve_name(f"flobc.ops.k8s_jobs.{JOBS[arguments[0]]}")
+    name, *job_arguments = arguments or [""]
     try:
-        job(arguments[1:])
+        _load_job(name)(job_arguments)
     except FlobcError as error:
         print(error, file=sys.stderr)
         return 1 if isinstance(error, TransientError) else 2
     return 0
+
+
+def _load_job(name: str) -> Callable[[Sequence[str]], None]:
+    """Import a Job's function. Raise UsageError for an unknown name, as the chart of another release may give."""
+    if name not in JOBS:
+        raise UsageError(
+            f"The image has FLoBC {__version__}, which has no Job {name!r}; use a chart and images of the same release."
+        )
+    job: Callable[[Sequence[str]], None] = resolve_name(f"flobc.ops.k8s_jobs.{JOBS[name]}")
+    return job
 
 
 if __name__ == "__main__":

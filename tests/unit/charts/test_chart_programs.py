@@ -9,6 +9,7 @@ from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
 from flobc.config.parameters import PARAMETERS, expand_arguments
 from flobc.ops.k8s_jobs.__main__ import JOBS
+from flobc.ops.k8s_jobs.__main__ import main as run_job
 from tests.support.chart import get_environment, get_pod, list_genesis_arguments, refuse, render
 from tests.support.command_line import parse_parameters
 from tests.support.settings import resolve_keywords
@@ -156,3 +157,9 @@ def test_what_kubernetes_takes_is_taken() -> None:
 @pytest.mark.parametrize("name", JOBS)
 def test_every_job_names_a_function(name: str) -> None:
     assert callable(resolve_name(f"flobc.ops.k8s_jobs.{JOBS[name]}"))
+
+
+@pytest.mark.parametrize("arguments", [["build-first-model", "genesis"], []])
+def test_invalid_job_that_this_release_lacks(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+    assert run_job(arguments) == 2, "Kubernetes must not retry it"
+    assert "use a chart and images of the same release" in capsys.readouterr().err
