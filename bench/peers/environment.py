@@ -22,14 +22,14 @@ def ensure_environment(
 ) -> Path:
     """Return the Python interpreter of a peer's environment, by default Flower's. Create the environment if needed.
 
-    The file ``complete`` is written last. It contains the Python version and a digest of the requirements. If it is
-    missing or differs, the environment is created again. ``base_python`` is the program that it is made from.
+    The file ``complete`` is written last. It names ``base_python``, from which the environment is made, and has a
+    digest of the requirements. If it is missing or differs, the environment is created again.
 
     Raises:
         PeerError: If the environment cannot be created.
     """
     stamp = environment / "complete"
-    wanted = compute_stamp(requirements)
+    wanted = compute_stamp(requirements, base_python)
     python = environment / "bin" / "python"
     if stamp.is_file() and stamp.read_text(encoding="utf-8") == wanted and python.exists():
         return python
@@ -46,9 +46,11 @@ def ensure_environment(
     return python
 
 
-def compute_stamp(requirements: Path) -> str:
+def compute_stamp(requirements: Path, base_python: str) -> str:
+    """Return a line that changes with the pins, and with the Python that the environment is made from."""
     digest = hashlib.sha256(requirements.read_bytes()).hexdigest()
-    return f"python {sys.version_info.major}.{sys.version_info.minor} pins {digest}\n"
+    program = Path(base_python).resolve().name  # that of a virtual environment links to one such as python3.14
+    return f"{program} pins {digest}\n"
 
 
 def build_commands(environment: Path, requirements: Path, base_python: str) -> list[list[str]]:

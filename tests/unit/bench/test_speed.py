@@ -124,12 +124,13 @@ def test_a_report_that_is_no_json_is_refused():
         speed.parse_report("bench", "Segmentation fault")
 
 
-def test_other_pins_make_another_environment(tmp_path):
+def test_other_pins_or_another_python_make_another_environment(tmp_path):
     pins = tmp_path / "requirements.txt"
     pins.write_text("flwr==1.0\n", encoding="utf-8")
-    before = environment.compute_stamp(pins)
+    before = environment.compute_stamp(pins, "python3.13")
+    assert environment.compute_stamp(pins, "python3.14") != before
     pins.write_text("flwr==1.1\n", encoding="utf-8")
-    assert environment.compute_stamp(pins) != before
+    assert environment.compute_stamp(pins, "python3.13") != before
 
 
 def test_a_step_that_fails_ends_in_one_sentence():
