@@ -546,8 +546,9 @@ def _find_strata(splits: Splits, scheme: ShardScheme) -> Indices:
             f"--validator-partition {BY_SITE} needs the group of each validation example; pass validation_groups to "
             "Splits."
         )
-    _, group_numbers = np.unique(np.concatenate([splits.groups, splits.validation_groups]), return_inverse=True)
-    return np.asarray(group_numbers)
+    groups = np.concatenate([splits.groups, splits.validation_groups])
+    group_numbers: Indices = np.unique(groups, return_inverse=True)[1]
+    return group_numbers
 
 
 def _deal_validation(

@@ -110,7 +110,7 @@ def choose_sample(examples: Examples, count: int, seed: int = 0) -> Indices:
     shuffled_rows = np.random.RandomState(seed % 2**32).permutation(len(labels))
     rows_by_label = shuffled_rows[np.argsort(labels[shuffled_rows], kind="stable")]
     middles = (2 * np.arange(count) + 1) * len(labels) // (2 * count)
-    rows = rows_by_label[middles]
+    rows: Indices = rows_by_label[middles]
 
     # Add one example of each class that the sample lacks.
     are_classes = labels.dtype.kind != "f" or np.isin(labels, (0, 1)).all()
@@ -119,4 +119,4 @@ def choose_sample(examples: Examples, count: int, seed: int = 0) -> Indices:
         is_missing = ~np.isin(classes, labels[rows])
         added_rows = shuffled_rows[np.sort(first_positions[is_missing])[:count]]
         rows = np.concatenate([rows, added_rows])
-    return np.asarray(np.sort(rows))
+    return np.sort(rows)
