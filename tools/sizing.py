@@ -144,8 +144,8 @@ A [load test](load-tests.md) says which role limits a round.
 - **Add ledgers** if one may fail, or if their network is full: each sends a step to each of its trainers' processes.
   Every ledger reads the whole log.
 
-Scorers divide the trainers among them. They help most with large updates and with `--scoring alone`. With updates of
-40 kB, two thirds of a validator's work are in its main process, which no further scorer relieves. Only the first scorer
+Scorers divide the trainers among them. They help most with large updates and with `--scoring alone`. With small
+updates, much of a validator's work is in its main process, which no further scorer relieves. Only the first scorer
 evaluates and trains the round's model, and runs rules that compare updates, such as `median`.
 
 ## Formulas
@@ -245,11 +245,9 @@ def build_large_models() -> str:
 PROOF = """
 ## Ten thousand blocks
 
-`make soak` runs a small system for 10,000 blocks with `--keep-blocks 1000`, and measures every store and process. After
-about 3,000 blocks, nothing grew any more except Kafka's memory, which Java fills up to its limit. At the end, the
-archive and the remaining blocks were verified as one chain.
-
-![Disks and memory during 10,000 blocks](../pictures/growth.png)
+`make soak` runs a small system for 10,000 blocks with `--keep-blocks 1000`, and measures every store and process.
+It fails if one keeps growing after the stores have reached their bounds. At the end, it verifies the archive
+and the remaining blocks as one chain.
 """
 
 
