@@ -7,6 +7,7 @@ from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import ParameterError
 from flobc.node.round_results import build_rule_spec
 from flobc.numerics.shares import CLIPPED_MEAN, get_traits, minimum_updates
+from flobc.protocol.blocks import Closing
 from flobc.protocol.consensus.trainer_sampling import count_sample
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.sync_schemes import get_scheme
@@ -127,11 +128,19 @@ def _describe_late(result: RunResult) -> Iterator[str]:
         f", and {show_count(num_never_decided, 'trainer')} never counted" if num_never_decided else ""
     )
 
-    option = "--round-timeout" if result.state.params.sync.scheme == "bsp" else "--max-staleness"
     yield (
         f"{show_count(len(late_trainers), 'update')} of {show_count(len(set(late_trainers)), 'trainer')} came too "
-        f"late for any block{never_counted_clause}; a higher {option} gives them more time."
+        f"late for any block{never_counted_clause}; {_advise_on_late(result)}."
     )
+
+
+def _advise_on_late(result: RunResult) -> str:
+    """Return a clause with the option that lets late updates count, or with the reason why none does (SYNC-21)."""
+    if result.state.params.sync.scheme != "bsp":
+        return "a higher --max-staleness gives them more time"
+    if any(block.header.closing is Closing.DEADLINE for block in result.blocks):
+        return "a higher --round-timeout gives them more time"
+    return "rounds do not wait for a trainer that is absent, or whose recent updates were all rejected"
 
 
 def _describe_knowledge(result: RunResult, seen: Seen) -> Iterator[str]:

@@ -122,7 +122,17 @@ def test_work_that_is_too_late_is_counted(scenario: dict, reason: str, caplog: p
     result = start(scenario=scenario, round_timeout=2)
     assert {(row["trainer"], row["reason"]) for row in result.undecided} == {(0, reason)}
     assert result.trainers[0]["late"] == sum(row["late"] for row in result.history) == len(result.undecided)
-    assert "1 trainer never counted" in caplog.text
+    assert "1 trainer never counted; a higher --round-timeout" in caplog.text
+
+
+def test_no_timeout_is_advised_for_a_trainer_that_rounds_do_not_await() -> None:
+    """SYNC-21: a trainer whose updates are all rejected stops being active, so rounds close without it."""
+    result = start(preset="default", rounds=10, attack="nan@[0]", scenario=slow(3))
+    assert result.trainers[0]["late"]
+
+    (sentence,) = result.deviations
+    assert "rounds do not wait" in sentence
+    assert "--round-timeout" not in sentence
 
 
 @pytest.mark.parametrize(
