@@ -292,7 +292,7 @@ class Pages:
             epsilon=await run_in_threadpool(self._find_epsilon, key),
             trust_chart=draw_chart("Shares", "per cent", share_series, from_zero=True),
             score_chart=draw_chart(
-                "Score", "share of the loss", [Series("the validators' combined score", score_points)]
+                "Score", "units from -1 to 1", [Series("the validators' combined score", score_points)]
             ),
         )
 
@@ -366,7 +366,9 @@ class Pages:
             work=self._queries.read_work(key),
             notices=self._explorer.list_advice([key]),
             page=self._queries.list_work(key, read_start(request, "before")),
-            chart=draw_chart("Distance from the median score", "share of the loss", [Series("mean of a block", curve)]),
+            chart=draw_chart(
+                "Distance from the median score", "units of the score", [Series("mean of a block", curve)]
+            ),
         )
 
     async def search(self, request: Request) -> Response:
