@@ -19,7 +19,7 @@ from flobc.explorer.state import Explorer
 from flobc.learning.tasks import get_task
 from flobc.studies.site.steward_pages import StewardPages
 from flobc.study_proof.stored_study import read_annotations
-from tests.support.browser import PHONE, open_browser, open_page
+from tests.support.browser import open_browser, open_page
 from tests.support.memory_sites import memory_sites
 from tests.support.study_chain import export_study
 
@@ -56,19 +56,13 @@ def exploring(path: Path) -> Iterator[tuple[Explorer, Page]]:
 def take_run(root: Path, out: Path) -> None:
     with exploring(root) as (explorer, page):
         height = explorer.index.height
-        rows = explorer.index.select("SELECT * FROM updates WHERE height = ? ORDER BY score DESC", height)
         page.set_viewport_size(FIRST_SCREEN)
         take(page, "/", out / "explorer-overview.png")
         page.set_viewport_size(VIEW)
         take(page, "/trainers", out / "explorer-trainers.png")
-        take(page, "/contribution", out / "explorer-contribution.png")
         take(page, f"/blocks/{height}", out / "explorer-block.png")
-        take(page, f"/updates/{rows[0]['id'].hex()}", out / "explorer-update.png")
-        take(page, f"/trainers/{rows[-1]['trainer'].hex()}", out / "explorer-trainer.png")
         page.emulate_media(color_scheme="dark")
         take(page, "/training", out / "explorer-training-dark.png")
-        page.set_viewport_size(PHONE)
-        take(page, "/", out / "explorer-phone-dark.png")
 
 
 def take_study(out: Path) -> None:
