@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from decimal import Decimal
 
 CONFIDENCE = 0.95
+_NEGLIGIBLE_SHARE = 0.001
+"""A mean below this share of its margin is shown as 0. Rounded accuracies leave such differences between equals."""
 
 Range = tuple[float, float]
 UNBOUNDED: Range = (-math.inf, math.inf)
@@ -29,7 +31,8 @@ class Estimate:
         above = self.high - self.mean
         below = self.mean - self.low
         if math.isclose(above, below, rel_tol=1e-6, abs_tol=1e-12):
-            return f"{show_digits(self.mean)} ± {show_digits(above, 2)}"
+            mean = self.mean if abs(self.mean) >= _NEGLIGIBLE_SHARE * above else 0.0
+            return f"{show_digits(mean)} ± {show_digits(above, 2)}"
         return f"{show_digits(self.mean)} ({show_digits(self.low)} to {show_digits(self.high)})"
 
 

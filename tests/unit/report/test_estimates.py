@@ -43,3 +43,8 @@ def test_a_rate_is_never_negative() -> None:
     actual = estimate_mean([1.0, 2.0], NOT_NEGATIVE)
     assert actual.low == 0
     assert str(actual) == "1.5 (0 to 7.85)"
+
+
+def test_a_mean_that_vanishes_beside_its_margin_is_shown_as_zero() -> None:
+    assert str(estimate_mean([-1.1111, 0.0, 1.111])) == "0 ± 2.8"
+    assert str(estimate_mean([-1.1, 0.0, 1.13])) == "0.01 ± 2.8"
