@@ -7,7 +7,6 @@ from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import ParameterError
 from flobc.node.round_results import build_rule_spec
 from flobc.numerics.shares import CLIPPED_MEAN, get_traits, minimum_updates
-from flobc.protocol.blocks import Closing
 from flobc.protocol.consensus.trainer_sampling import count_sample
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.sync_schemes import get_scheme
@@ -120,27 +119,29 @@ def _describe_late(result: RunResult) -> Iterator[str]:
     if not late_trainers:
         return
 
+    late_keys = {result.prepared.trainers[index].public_key for index in late_trainers}
     decided_keys = {decision.trainer for block in result.blocks for decision in block.body.decisions}
-    num_never_decided = sum(
-        result.prepared.trainers[index].public_key not in decided_keys for index in set(late_trainers)
-    )
+    num_never_decided = len(late_keys - decided_keys)
     never_counted_clause = (
         f", and {show_count(num_never_decided, 'trainer')} never counted" if num_never_decided else ""
     )
 
     yield (
-        f"{show_count(len(late_trainers), 'update')} of {show_count(len(set(late_trainers)), 'trainer')} came too "
-        f"late for any block{never_counted_clause}; {_advise_on_late(result)}."
+        f"{show_count(len(late_trainers), 'update')} of {show_count(len(late_keys), 'trainer')} came too "
+        f"late for any block{never_counted_clause}; {_advise_on_late(result, late_keys)}."
     )
 
 
-def _advise_on_late(result: RunResult) -> str:
-    """Return a clause with the option that lets late updates count, or with the reason why none does (SYNC-21)."""
+def _advise_on_late(result: RunResult, late_keys: set[bytes]) -> str:
+    """Return a clause with the option that lets these trainers count, or with the reason why none does (SYNC-21)."""
     if result.state.params.sync.scheme != "bsp":
         return "a higher --max-staleness gives them more time"
-    if any(block.header.closing is Closing.DEADLINE for block in result.blocks):
-        return "a higher --round-timeout gives them more time"
-    return "rounds do not wait for a trainer that is absent, or whose recent updates were all rejected"
+
+    for block in result.blocks:
+        has_timed_out = block.header.step > 0
+        if has_timed_out and late_keys - {decision.trainer for decision in block.body.decisions}:
+            return "a higher --round-timeout gives them more time"
+    return "rounds do not wait for a trainer that is absent, or has lately sent no usable update"
 
 
 def _describe_knowledge(result: RunResult, seen: Seen) -> Iterator[str]:

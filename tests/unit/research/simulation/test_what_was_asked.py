@@ -125,10 +125,13 @@ def test_work_that_is_too_late_is_counted(scenario: dict, reason: str, caplog: p
     assert "1 trainer never counted; a higher --round-timeout" in caplog.text
 
 
-def test_no_timeout_is_advised_for_a_trainer_that_rounds_do_not_await() -> None:
-    """SYNC-21: a trainer whose updates are all rejected stops being active, so rounds close without it."""
-    result = start(preset="default", rounds=10, attack="nan@[0]", scenario=slow(3))
+@pytest.mark.parametrize("crashed", [[], [1]], ids=["no timeout", "another trainer causes a timeout"])
+def test_no_timeout_is_advised_for_a_trainer_that_rounds_do_not_await(crashed: list[int]) -> None:
+    """SYNC-21: a trainer whose updates are all faulty stops being active, so rounds close without it."""
+    crashes = [{"at": "1500ms", "what": "crash", "trainers": [trainer]} for trainer in crashed]
+    result = start(preset="default", rounds=10, attack="nan@[0]", scenario=slow(3) | {"churn": {"events": crashes}})
     assert result.trainers[0]["late"]
+    assert any(block.header.step for block in result.blocks) == bool(crashed)
 
     (sentence,) = result.deviations
     assert "rounds do not wait" in sentence
