@@ -49,8 +49,9 @@ def ensure_environment(
 def compute_stamp(requirements: Path, base_python: str) -> str:
     """Return a line that changes with the pins, and with the Python that the environment is made from."""
     digest = hashlib.sha256(requirements.read_bytes()).hexdigest()
-    program = Path(base_python).resolve().name  # that of a virtual environment links to one such as python3.14
-    return f"{program} pins {digest}\n"
+    version = f"{sys.version_info.major}.{sys.version_info.minor}"
+    python = f"python{version}" if base_python == sys.executable else base_python
+    return f"{python} pins {digest}\n"
 
 
 def build_commands(environment: Path, requirements: Path, base_python: str) -> list[list[str]]:

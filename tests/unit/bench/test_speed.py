@@ -128,7 +128,7 @@ def test_other_pins_or_another_python_make_another_environment(tmp_path):
     pins = tmp_path / "requirements.txt"
     pins.write_text("flwr==1.0\n", encoding="utf-8")
     before = environment.compute_stamp(pins, "python3.13")
-    assert environment.compute_stamp(pins, "python3.14") != before
+    assert environment.compute_stamp(pins, sys.executable) != before
     pins.write_text("flwr==1.1\n", encoding="utf-8")
     assert environment.compute_stamp(pins, "python3.13") != before
 
