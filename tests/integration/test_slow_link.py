@@ -20,7 +20,7 @@ from tests.support.external_system import external_system
 from tests.support.hand_scheduler import HandScheduler
 from tests.support.served_chain import ServedChain
 from tests.support.slow_link import SlowLink, far_kafka
-from tests.support.topics import keep_trying, read_entries
+from tests.support.topics import keep_trying, read_whole
 
 pytestmark = pytest.mark.slow
 RECORD_BYTES = 260_000
@@ -70,10 +70,11 @@ def build_records(count: int) -> list[bytes]:
 
 @pytest.mark.parametrize(
     "case",
-    [(24, 300_000, 6.0), (2, 100_000, 1.0)],
-    ids=["the update outlasts all timeouts", "even one record does"],
+    [(24, 300_000, 6.0), (2, 100_000, 1.0), (24, 900_000, 6.0)],
+    ids=["the update outlasts all timeouts", "even one record does", "many records are on their way"],
 )
 def test_a_slow_upload_arrives(case: tuple[int, int, float], link: SlowLink, name: str, closing: ExitStack) -> None:
+    """WIRE-12: after a cut, copies may arrive in any order, but each record also arrives after the one before it."""
     count, link.upload_rate, timeout_s = case
     topic = open_topic(link.address, name, timeout_s, closing)
     records = build_records(count)
@@ -85,12 +86,10 @@ def test_a_slow_upload_arrives(case: tuple[int, int, float], link: SlowLink, nam
     assert not link.cuts
     if count > 2:
         assert link.sent_bytes < 1.8 * total_bytes, "it did not begin again"
-    arrived: list[bytes] = []
-    while records[-1] not in arrived:
-        entries = read_entries(topic, 1)
-        assert entries
-        arrived += [entry.value for entry in entries]
-    assert list(dict.fromkeys(arrived)) == records
+
+    arrived_numbers = [records.index(entry.value) for entry in read_whole(topic)]
+    later_numbers = iter(arrived_numbers)  # each ``in`` continues behind the last match
+    assert all(number in later_numbers for number in range(count)), arrived_numbers
 
 
 def test_a_writer_notices_failures_quickly_again_when_its_link_is_fast(
