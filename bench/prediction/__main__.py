@@ -109,7 +109,7 @@ def parse_options() -> argparse.Namespace:
 
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", nargs="+", choices=names, default=names, metavar="ROWS", help=", ".join(names))
-    parser.add_argument("--seed", type=int, default=101, help="default: 101; the rows were designed with 0")
+    parser.add_argument("--seed", type=int, default=201, help="default: 201; the rows were designed with lower ones")
     parser.add_argument("--out", type=Path, default=ROOT / ".bench" / "prediction", metavar="DIR")
     return parser.parse_args()
 

@@ -17,7 +17,8 @@ PLAN = {
     "name": "Calibration",
     # No row has one of these ratios. One step changes only the trainers, and one only the validators.
     "steps": [{"trainers": 8, "validators": 1}, {"trainers": 8, "validators": 4}, {"trainers": 4, "validators": 4}],
-    "repeats": 1,
+    # The second repeat has the opposite order, so that the broker's slow start does not look like the cost of a role.
+    "repeats": 2,
     "warm_up": {"rounds": 2},
     "measure": {"rounds": 8},
     "drain": {"quiet_s": 2},

@@ -35,7 +35,7 @@ class Durations:
         evaluate_ms: Evaluating one certified model.
         aggregate_ms: The fixed part of turning a closed round into a block.
         per_update_us: What each update adds to that.
-        per_validator_us: What each validator adds to that.
+        per_validator_us: What each validator adds to that. An absent one (JOINT-5) sends nothing, so it adds nothing.
     """
 
     seed: int

@@ -261,10 +261,11 @@ class ValidatorNode:
     def _start_aggregation(self, duty: Aggregate) -> None:
         closed = duty.closed
         parent = self._state.head.header  # now, because the state may change before a worker runs the job
+        present_validators = set(self._state.validators).difference(self._state.core.absent)
         self._start(
             ("aggregate", closed.height),
             work=lambda: self._scorer.aggregate(closed, parent),
-            duration_ms=self._durations.compute_aggregate_ms(len(closed.body.decisions), len(self._state.validators)),
+            duration_ms=self._durations.compute_aggregate_ms(len(closed.body.decisions), len(present_validators)),
             done=functools.partial(self._on_result, closed),
         )
 

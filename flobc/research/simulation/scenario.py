@@ -118,8 +118,8 @@ class StragglersScenario(FileModel):
 class SpeedsScenario(FileModel):
     """The durations of trainings and of the validators' work.
 
-    Each trainer draws its mean duration from ``training`` once. Its single trainings differ from this mean by up to
-    ``variation``.
+    Each trainer draws its mean duration from ``training`` once. Single trainings, and single jobs of a validator,
+    differ from their mean by up to ``variation``.
     """
 
     training: Annotated[Distribution, distribution_of(duration(1))] = Constant(value=1_000)
@@ -131,7 +131,7 @@ class SpeedsScenario(FileModel):
     aggregating: Annotated[int, parsed(duration())] = 50
     per_update: Annotated[int, parsed(short_duration())] = 0
     per_validator: Annotated[int, parsed(short_duration())] = 0
-    """Microseconds that each of a block's updates, and each validator, adds to ``aggregating``."""
+    """Microseconds that each of a block's updates, and each validator that is not absent, adds to ``aggregating``."""
 
 
 class EventScenario(FileModel):

@@ -29,6 +29,7 @@ class Speeds:
         self._factors = _choose_stragglers(scenario, trainers, seed, sites)
         self.durations = Durations(
             seed,
+            spread_ppm=scenario.variation,
             score_ms=scenario.scoring,
             evaluate_ms=scenario.evaluating,
             aggregate_ms=scenario.aggregating,

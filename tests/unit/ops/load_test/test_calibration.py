@@ -14,12 +14,11 @@ from flobc.ops.load_test.plan import LoadStep
 from flobc.ops.load_test.report import describe_calibration, write_report
 from tests.unit.ops.load_test.test_load_results import PLAN, measure
 
-ROUNDS = 12
-"""A validator's simulated jobs vary by a fifth, so the mean of these rounds is within about 1 %."""
+ROUNDS = 4
 
 
 def simulate_round_s(scenario: str, step: LoadStep) -> float:
-    """Return the mean virtual time from one block to the next. The task's own speed has no effect on it."""
+    """Return the mean virtual time of the rounds after the first. The task's own speed has no effect on it."""
     result = flobc.run(
         task="synthetic:parameters=100",
         scenario=yaml.safe_load(scenario),
@@ -47,9 +46,17 @@ def test_the_scenario_predicts_a_ratio_that_was_not_measured(passes: int) -> Non
     measurements = [build(*step, passes) for step in ((2, 1), (2, 2), (4, 2))]
     scenario = build_scenario(fit_costs(measurements, 0.8))
     assert "per_update: 150.50ms" in scenario
-    # The third of four validators decides, whose jobs take 4 % longer than the mean.
     simulated_s = simulate_round_s(scenario, LoadStep(trainers=8, validators=4))
-    assert simulated_s == pytest.approx(compute_round_s(8, 4), rel=0.06)
+    assert simulated_s == pytest.approx(compute_round_s(8, 4), rel=0.005)
+
+
+def test_a_stopped_validator_adds_no_time_to_a_round() -> None:
+    scenario = build_scenario(fit_costs([build(2, 1), build(2, 2), build(4, 2)], 0.8))
+    scenario += "churn: {events: [{at: 1ms, what: crash, validators: [0]}]}"
+
+    simulated_s = simulate_round_s(scenario, LoadStep(trainers=3, validators=7))
+
+    assert simulated_s == pytest.approx(compute_round_s(3, 6), rel=0.005)
 
 
 @pytest.mark.parametrize(
