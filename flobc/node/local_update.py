@@ -4,7 +4,6 @@ Nothing here needs a key or the chain's state, so it can run in another process 
 """
 
 import math
-import time
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -20,7 +19,7 @@ from flobc.learning.privacy.secret_seed import SecretSeed
 from flobc.learning.task_api.calls import has_train_many
 from flobc.learning.task_api.capabilities import FeedbackTask, PartitionedTask, StatefulTask, has_capability
 from flobc.learning.task_api.model_spec import build_step_coding, get_update_codec
-from flobc.learning.task_api.stopping import StopSignal, stoppable_by
+from flobc.learning.task_api.stopping import StopSignal, ignore_steps, observed_by, stoppable_by
 from flobc.learning.task_api.task import Examples, Task, TrainResult, TrainSettings, Vector
 from flobc.learning.task_api.unread_settings import requiring_reads
 from flobc.node.masked_updates import find_masked_coding
@@ -91,6 +90,8 @@ class Training:
         carry: Progress that no earlier update contains, for the trained coordinates. It is added to the certified
             model before the training.
         stop: Ends the training early. None means that it runs to its end.
+        on_steps: Called on the training's thread between its steps; see ``observed_by``. Trainings that are computed
+            together share their steps, so only the first one's is called.
     """
 
     model: bytes
@@ -107,6 +108,7 @@ class Training:
     feedback: Sequence[bytes] = field(default=(), repr=False)
     carry: Vector | None = None
     stop: StopSignal | None = None
+    on_steps: Callable[[int], None] = ignore_steps
 
     def get_start(self, base: Vector) -> Vector:
         """Return the vector (D,) to start from. ``base`` is the certified model."""
@@ -138,7 +140,6 @@ class TrainedUpdate:
         state: The trainer's new state, if the task has one.
         examples: The number of examples that a task with partitions reports, because only the task knows their sizes.
         loss: The mean training loss.
-        period_s: When the task began and ended by ``time.monotonic``, for all trainings that it computed together.
         steps: How many steps the training has taken, or 1 if it cannot be stopped.
         is_stopped: Whether it was stopped. It then has no update.
     """
@@ -148,7 +149,6 @@ class TrainedUpdate:
     state: bytes = field(default=b"", repr=False)
     examples: int | None = None
     loss: float = math.nan
-    period_s: tuple[float, float] = field(default=(0.0, 0.0), compare=False)
     steps: int = 1
     is_stopped: bool = False
 
@@ -179,10 +179,9 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
     if isinstance(task, RemoteTraining):
         return task.train_updates(coding, base, trainings)
 
-    started_s = time.monotonic()
-    with stoppable_by([training.stop for training in trainings if training.stop is not None]):
+    signals = [training.stop for training in trainings if training.stop is not None]
+    with stoppable_by(signals), observed_by(trainings[0].on_steps):
         outcomes = deque(_run_trainings(task, coding, base, trainings))
-    period_s = (started_s, time.monotonic())
     if len(outcomes) != len(trainings):
         raise UsageError(f"{task.name} trained {len(outcomes)} models instead of {len(trainings)}; fix its train_many.")
 
@@ -196,9 +195,7 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
             trained = finish_training(coding, base, training, result.vector)
 
         examples = max(1, result.examples) if has_partitions else None
-        updates.append(
-            replace(trained, state=state, examples=examples, loss=result.loss, period_s=period_s, steps=result.steps)
-        )
+        updates.append(replace(trained, state=state, examples=examples, loss=result.loss, steps=result.steps))
     return updates
 
 

@@ -34,8 +34,8 @@ class Durations:
         score_ms: Scoring one update alone.
         evaluate_ms: Evaluating one certified model.
         aggregate_ms: The fixed part of turning a closed round into a block.
-        per_update_us: What each update adds to that.
-        per_validator_us: What each validator adds to that. An absent one (JOINT-5) sends nothing, so it adds nothing.
+        per_update_us: Receiving and checking one update.
+        per_validator_us: What each validator adds to ``aggregate_ms``. An absent one (JOINT-5) adds nothing.
     """
 
     seed: int
@@ -47,9 +47,14 @@ class Durations:
     per_update_us: int = 0
     per_validator_us: int = 0
 
-    def compute_aggregate_ms(self, updates: int, validators: int) -> int:
-        """Return the mean time in which a closed round with this many updates and validators becomes a block."""
-        return self.aggregate_ms + (updates * self.per_update_us + validators * self.per_validator_us) // 1000
+    def compute_score_ms(self, updates: int, is_scored_alone: bool) -> int:
+        """Return the mean time in which a validator can vote on this many updates, once they have arrived."""
+        checking_ms = updates * self.per_update_us // 1000
+        return checking_ms + updates * self.score_ms if is_scored_alone else checking_ms
+
+    def compute_aggregate_ms(self, validators: int) -> int:
+        """Return the mean time in which this many validators turn a closed round into a block."""
+        return self.aggregate_ms + validators * self.per_validator_us // 1000
 
     def draw(self, mean_ms: int, *labels: object) -> int:
         """Return a duration near ``mean_ms``. The same seed and labels always give the same duration."""

@@ -265,7 +265,7 @@ class ValidatorNode:
         self._start(
             ("aggregate", closed.height),
             work=lambda: self._scorer.aggregate(closed, parent),
-            duration_ms=self._durations.compute_aggregate_ms(len(closed.body.decisions), len(present_validators)),
+            duration_ms=self._durations.compute_aggregate_ms(len(present_validators)),
             done=functools.partial(self._on_result, closed),
         )
 
@@ -292,7 +292,7 @@ class ValidatorNode:
             self._start(
                 ("score", *(duty.update for duty in batch)),
                 work=functools.partial(scorer.score, batch, elapsed_ms),
-                duration_ms=self._durations.score_ms * len(batch) if is_scored_alone else 1,
+                duration_ms=self._durations.compute_score_ms(len(batch), is_scored_alone),
                 done=functools.partial(self._on_votes, batch),
                 failed=functools.partial(self._on_votes, batch, [None] * len(batch)),
             )

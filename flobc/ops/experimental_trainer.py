@@ -11,6 +11,7 @@ from functools import partial
 from pydantic import Field
 
 from flobc.config.attack_notation import AttackSpec, parse_slowdown
+from flobc.learning.frameworks.pytorch.device import wait_for_gpu
 from flobc.learning.task_api.task import Vector
 from flobc.node.local_update import TrainedUpdate, Training
 from flobc.node.trainer import TrainerContext, TrainerSpec, UpdateMaker, WrapTrainer
@@ -26,9 +27,6 @@ from flobc.runtime.settings import TrainerSettings
 from flobc_trainer.__main__ import run_program
 from flobc_trainer.service import run_trainer
 
-_STEP_S = 0.05
-"""A slow trainer notices a stop as if each of its steps took this long."""
-
 
 class ExperimentSettings(TrainerSettings):
     """A trainer's settings, and what its trainers do differently. An entry without ``@[NUMBER]`` applies to all."""
@@ -37,9 +35,38 @@ class ExperimentSettings(TrainerSettings):
     slowdowns: tuple[str, ...] = Field(default=(), description='JSON list of factors such as ["20@[5]"]')
 
 
+@dataclass
+class StepDelay:
+    """Waits after each step of one training, until the step has taken ``factor`` times as long.
+
+    One wait at the end would not do: a training that a block stops would have taken its steps at full speed.
+    """
+
+    factor: float
+    wait: Callable[[float], object]
+    is_stopped: Callable[[], bool]
+    _steps: int = 0
+    _resumed_s: float | None = None
+
+    def on_steps(self, steps: int) -> None:
+        """Wait for the steps since the last call. The first call only starts the clock."""
+        wait_for_gpu()  # or it would compute during the wait
+
+        if self._resumed_s is not None:
+            new_steps = max(1, steps - self._steps)  # a script reports all its steps at once
+            step_s = (time.monotonic() - self._resumed_s) / new_steps
+            for _ in range(new_steps):
+                self.wait((self.factor - 1) * step_s)
+                if self.is_stopped():
+                    break
+
+        self._steps = steps
+        self._resumed_s = time.monotonic()
+
+
 @dataclass(frozen=True)
 class SlowMaker(UpdateMaker):
-    """Makes the updates of ``inner``, but waits until each training has taken ``factor`` times as long.
+    """Makes the updates of ``inner``, but each training takes ``factor`` times as long.
 
     It waits on the training's worker, so the service behaves and measures itself as on a slow machine. ``wait`` takes
     seconds, and may return early when the service stops.
@@ -50,12 +77,7 @@ class SlowMaker(UpdateMaker):
     wait: Callable[[float], object]
 
     def make(self, duty: Train, training: Training, base: Vector, trained: TrainedUpdate) -> EncodedUpdate | None:
-        """Wait, then return the update. Trainings that were computed together have one end, and so wait only once."""
-        started_s, ended_s = trained.period_s
-        left_s = started_s + self.factor * (ended_s - started_s) - time.monotonic()
-        while left_s > 0 and not training.is_stopped():
-            self.wait(min(left_s, _STEP_S))
-            left_s -= _STEP_S
+        """Return the update that ``inner`` makes."""
         return self.inner.make(duty, training, base, trained)
 
     def takes_part(self) -> bool:
@@ -63,8 +85,9 @@ class SlowMaker(UpdateMaker):
         return self.inner.takes_part()
 
     def prepare(self, training: Training) -> Training:
-        """Return the training that ``inner`` runs."""
-        return self.inner.prepare(training)
+        """Return the training that ``inner`` runs, with slower steps."""
+        delay = StepDelay(self.factor, self.wait, training.is_stopped)
+        return replace(self.inner.prepare(training), on_steps=delay.on_steps)
 
     def count_examples(self, examples: int) -> int:
         """Return the number of examples that ``inner`` claims."""

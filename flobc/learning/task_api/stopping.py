@@ -5,7 +5,7 @@ signal belongs to the calling thread, so it also reaches a loop that is wrapped 
 """
 
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 
@@ -38,6 +38,13 @@ class StopSignal:
 _signals: ContextVar[Sequence[StopSignal]] = ContextVar("stop_signals", default=())
 
 
+def ignore_steps(_steps: int) -> None:
+    """Stands for the observer of a training that has none."""
+
+
+_on_steps: ContextVar[Callable[[int], None]] = ContextVar("on_steps", default=ignore_steps)
+
+
 @contextmanager
 def stoppable_by(signals: Sequence[StopSignal]) -> Iterator[None]:
     """Context manager around trainings that are computed together. They stop when all their signals say so."""
@@ -46,6 +53,21 @@ def stoppable_by(signals: Sequence[StopSignal]) -> Iterator[None]:
         yield
     finally:
         _signals.reset(token)
+
+
+@contextmanager
+def observed_by(on_steps: Callable[[int], None]) -> Iterator[None]:
+    """Context manager around trainings: ``should_stop`` first passes its number of steps to ``on_steps``.
+
+    ``on_steps`` is also called with 0 at the start and at the end, because a task need not call ``should_stop``.
+    """
+    token = _on_steps.set(on_steps)
+    try:
+        on_steps(0)
+        yield
+        on_steps(0)
+    finally:
+        _on_steps.reset(token)
 
 
 def get_max_steps() -> int:
@@ -73,4 +95,5 @@ def should_stop(steps: int) -> bool:
         >>> step
         20
     """
+    _on_steps.get()(steps)
     return steps >= get_max_steps()

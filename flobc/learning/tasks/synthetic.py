@@ -167,11 +167,13 @@ def _wait_in_steps(duration_ms: int) -> int:
     if not duration_ms:  # the loop's result without the loop: even a stopped training takes one step
         return min(_TRIVIAL_STEPS, max(1, get_max_steps()))
 
-    started_s = time.monotonic()
+    slept_s = 0.0
     for step in range(1, _TRIVIAL_STEPS + 1):
-        # Each step has a fixed end, so that the delays of ``sleep`` do not add up.
-        step_end_s = started_s + duration_ms / 1000 * step / _TRIVIAL_STEPS
-        time.sleep(max(0.0, step_end_s - time.monotonic()))
+        # Each step makes up for the delay of the last ``sleep``, but not for the waits of a slow trainer.
+        started_s = time.monotonic()
+        time.sleep(max(0.0, duration_ms / 1000 * step / _TRIVIAL_STEPS - slept_s))
+        slept_s += time.monotonic() - started_s
+
         if should_stop(step):
             break
     return step

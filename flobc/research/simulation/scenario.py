@@ -130,8 +130,9 @@ class SpeedsScenario(FileModel):
     evaluating: Annotated[int, parsed(duration())] = 20
     aggregating: Annotated[int, parsed(duration())] = 50
     per_update: Annotated[int, parsed(short_duration())] = 0
+    """Microseconds in which a validator receives and checks one update."""
     per_validator: Annotated[int, parsed(short_duration())] = 0
-    """Microseconds that each of a block's updates, and each validator that is not absent, adds to ``aggregating``."""
+    """Microseconds that each validator adds to ``aggregating``, unless it is absent."""
 
 
 class EventScenario(FileModel):

@@ -16,8 +16,6 @@ from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.main import main
 from flobc.config.parameters import read_values
-from flobc.learning.task_api.stopping import StopSignal
-from flobc.node.local_update import TrainedUpdate, Training
 from flobc.node.trainer import TrainerSpec, UpdateMaker
 from flobc.ops import experimental_trainer
 from flobc.ops.local import system
@@ -40,11 +38,11 @@ def create(root: Path, name: str, partition: str) -> None:
     system.create_system(root, *resolve(given, AtSites(), purpose="system"), 1)
 
 
-def wrap_trainers(environment: Mapping[str, str], monkeypatch, wait=None) -> list[TrainerSpec]:
+def wrap_trainers(environment: Mapping[str, str], monkeypatch) -> list[TrainerSpec]:
     """What the experimental program makes of the trainers 0 to 2, with these variables."""
     for variable, value in environment.items():
         monkeypatch.setenv(variable, value)
-    wrap = experimental_trainer.build_wrapper(load_service_settings(experimental_trainer.ExperimentSettings), wait)
+    wrap = experimental_trainer.build_wrapper(load_service_settings(experimental_trainer.ExperimentSettings), print)
 
     context = SimpleNamespace(engine=SimpleNamespace(task=AtSites()), seed=0)
     shard = Examples(np.zeros((2, 1), np.float32), np.arange(2))
@@ -62,15 +60,8 @@ def test_slow_trainers_and_the_explorer_agree(tmp_path: Path, monkeypatch) -> No
     system.start_nodes(tmp_path, settings, plan, [("explorer", 0), ("trainer", 1)])
     explorer, trainer = (launch.environment for launch in launches)
 
-    waits_s = []
-    monkeypatch.setattr(experimental_trainer, "time", SimpleNamespace(monotonic=lambda: 105.0))
-    for each in wrap_trainers(trainer, monkeypatch, waits_s.append):
-        training = Training(b"", None, each.shard, None, seed=0, stop=StopSignal())
-        trained = TrainedUpdate(None, "update", period_s=(100.0, 104.0))
-        assert each.maker.make(None, training, None, trained) == "update"
-        training.stop.set()
-        each.maker.make(None, training, None, trained)  # waits no longer
-    assert sum(waits_s) == pytest.approx(5.0), "2.5 times the 4 s, of which 5 s have passed"
+    makers = [each.maker for each in wrap_trainers(trainer, monkeypatch)]
+    assert [getattr(maker, "factor", None) for maker in makers] == [None, 2.5, None]
 
     described = {"trainer-0": "zero", "trainer-1": "2.5 times slower", "trainer-2": "4 times slower"}
     assert json.loads(explorer["FLOBC_EXPERIMENT"]) == described

@@ -44,6 +44,14 @@ def uses_gpu() -> bool:
     return _chosen.startswith("cuda")
 
 
+def wait_for_gpu() -> None:
+    """Wait until the GPU has done the work that this process has given it. Without a GPU, return at once."""
+    if uses_gpu():
+        import torch  # noqa: PLC0415 - takes seconds and half a gigabyte
+
+        torch.cuda.synchronize(get_device())
+
+
 def list_device_variables() -> dict[str, str]:
     """Return the variables with which a child process sees only this process's GPU, if that was chosen by number."""
     number = _chosen.partition(":")[2]

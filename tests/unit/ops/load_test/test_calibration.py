@@ -59,6 +59,15 @@ def test_a_stopped_validator_adds_no_time_to_a_round() -> None:
     assert simulated_s == pytest.approx(compute_round_s(3, 6), rel=0.005)
 
 
+def test_updates_that_arrive_while_a_round_waits_add_no_time_to_it() -> None:
+    scenario = build_scenario(fit_costs([build(2, 1), build(2, 2), build(4, 2)], 0.8))
+    scenario = scenario.replace("speeds:\n", "speeds:\n  stragglers: [{trainers: [0], factor: 3}]\n")
+
+    simulated_s = simulate_round_s(scenario, LoadStep(trainers=8, validators=4))
+
+    assert simulated_s == pytest.approx(compute_round_s(1, 4) + 2 * 2, rel=0.005)
+
+
 @pytest.mark.parametrize(
     ("steps", "unknown"),
     [
