@@ -1,7 +1,7 @@
 """Run the same requests in the simulator and with real Kafka and Redis, and compare time, accuracy and trust.
 
-A load test of other ratios calibrates the simulator. Each row then trains for 36 s, and all take 17 minutes. Real runs
-are stored, so the same command resumes; delete a row's file to repeat it. The folder also gets the README's picture.
+A load test of other ratios calibrates the simulator. Each run then trains for 36 s, and all take 25 minutes. Real runs
+are stored, so the same command resumes; delete a run's file to repeat it. The folder also gets the README's picture.
 It needs Linux, scikit-learn, Java and Redis. The exit code is 1 if the two sides differ.
 """
 
@@ -17,16 +17,14 @@ from dataclasses import asdict
 from pathlib import Path
 
 from bench.peers.environment import ROOT, print_progress
-from bench.prediction.comparison import TARGET_ACCURACY, Comparison, Summary, list_reversals
+from bench.prediction.comparison import TARGET_ACCURACY, Comparison, RunPair, Summary, list_reversals
 from bench.prediction.picture import draw_picture
-from bench.prediction.rows import ROWS, Round, Row
+from bench.prediction.rows import ROWS, SEEDS, Round, Row
 from bench.prediction.services import Observation, observe
 from bench.prediction.simulator import calibrate, simulate
 from bench.support.machine import format_machine, get_machine
 from flobc.ops.local.kafka import start_kafka
 
-SEEDS = 3
-"""How many seeds the simulator runs for the spread of the accuracy. The first is that of the real run."""
 HEADER = (
     "row",
     "blocks",
@@ -45,16 +43,17 @@ def get_path(folder: Path, row: Row, seed: int) -> Path:
     return folder / f"{row.condition}-{row.setting.replace(':', '-')}-seed-{seed}.json"
 
 
-def observe_missing(rows: Sequence[Row], seed: int, folder: Path) -> None:
-    """Run each row on real services and store its observation, unless the folder already has one."""
-    missing_rows = [row for row in rows if not get_path(folder, row, seed).exists()]
-    if not missing_rows:
+def observe_missing(rows: Sequence[Row], first_seed: int, folder: Path) -> None:
+    """Run each row's seeds on real services and store the observations, unless the folder already has them."""
+    runs = [(row, first_seed + offset) for row in rows for offset in range(row.seeds)]
+    missing_runs = [(row, seed) for row, seed in runs if not get_path(folder, row, seed).exists()]
+    if not missing_runs:
         return
 
     with tempfile.TemporaryDirectory(prefix="flobc-bench-") as kafka_folder, redirect_stdout(sys.stderr):
         kafka = start_kafka(Path(kafka_folder))
         try:
-            for row in missing_rows:
+            for row, seed in missing_runs:
                 observation = observe(row, seed, kafka)
                 if not observation.rounds:
                     raise SystemExit(f"The services made no block in {row.name}; is the machine busy?")
@@ -69,16 +68,19 @@ def load_observation(path: Path) -> Observation:
     return Observation(**values | {"rounds": [Round(**each) for each in values["rounds"]]})
 
 
-def compare(row: Row, observation: Observation, seed: int, calibration: Path) -> Comparison:
-    simulations = [simulate(row, seed + offset, calibration) for offset in range(SEEDS)]
+def compare(row: Row, observations: Sequence[Observation], first_seed: int, calibration: Path) -> Comparison:
+    """Simulate a row. Even one with a single real run gets several seeds, for the spread of the accuracy."""
+    simulations = [simulate(row, first_seed + offset, calibration) for offset in range(SEEDS)]
+    pairs = [RunPair(real.rounds, simulated) for real, simulated in zip(observations, simulations, strict=False)]
+
     accuracies = [rounds[-1].accuracy for rounds in simulations]
-    return Comparison(row, observation.rounds, simulations[0], max(accuracies) - min(accuracies))
+    return Comparison(row, pairs, spread=max(accuracies) - min(accuracies))
 
 
 def format_summary(summary: Summary) -> list[str]:
     """Return the text of each field of a summary, in the order of the fields."""
     return [
-        str(summary.blocks),
+        f"{summary.blocks:.0f}",
         f"{summary.round_s:.2f}",
         "never" if math.isinf(summary.target_s) else f"{summary.target_s:.1f}",
         f"{100 * summary.accuracy:.1f}",
@@ -87,14 +89,15 @@ def format_summary(summary: Summary) -> list[str]:
     ]
 
 
-def format_row(comparison: Comparison, observation: Observation) -> list[str]:
+def format_row(comparison: Comparison, observations: Sequence[Observation]) -> list[str]:
     """Return a row's cells in the order of ``HEADER``."""
     pairs = zip(format_summary(comparison.real), format_summary(comparison.simulated), strict=True)
     paired_cells = [f"{real} / {simulated}" for real, simulated in pairs]
     blocks, round_time, target_time, accuracy, shares, penalised = paired_cells
 
     spread = f"{100 * comparison.spread:.1f}"
-    cpu = f"{100 * observation.machine_share:.0f}, {100 * observation.others_share:.0f}"
+    busiest = max(observations, key=lambda observation: observation.machine_share)
+    cpu = f"{100 * busiest.machine_share:.0f}, {100 * busiest.others_share:.0f}"
     misses = ", ".join(comparison.list_misses())
     return [comparison.row.name, blocks, round_time, target_time, accuracy, spread, shares, penalised, cpu, misses]
 
@@ -109,7 +112,7 @@ def parse_options() -> argparse.Namespace:
 
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", nargs="+", choices=names, default=names, metavar="ROWS", help=", ".join(names))
-    parser.add_argument("--seed", type=int, default=201, help="default: 201; the rows were designed with lower ones")
+    parser.add_argument("--seed", type=int, default=301, help="the first seed; default: 301, above those of the design")
     parser.add_argument("--out", type=Path, default=ROOT / ".bench" / "prediction", metavar="DIR")
     return parser.parse_args()
 
@@ -125,15 +128,16 @@ def main() -> None:
     observe_missing(rows, options.seed, options.out)
 
     logging.getLogger("flobc").setLevel(logging.ERROR)  # each simulation would warn of the late updates of its row
-    print("Each cell is real / simulated.\n")
+    print(f"Each cell is real / simulated. The rows of the schemes are means of {SEEDS} seeds.\n")
     print_line(HEADER)
     print_line(["---"] * len(HEADER))
 
     comparisons = []
     for row in rows:
-        observation = load_observation(get_path(options.out, row, options.seed))
-        comparisons.append(compare(row, observation, options.seed, calibration))
-        print_line(format_row(comparisons[-1], observation))
+        paths = [get_path(options.out, row, options.seed + offset) for offset in range(row.seeds)]
+        observations = [load_observation(path) for path in paths]
+        comparisons.append(compare(row, observations, options.seed, calibration))
+        print_line(format_row(comparisons[-1], observations))
 
     draw_picture(comparisons, options.out / "values.png")
     reversals = list_reversals(comparisons)

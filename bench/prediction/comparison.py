@@ -2,6 +2,7 @@
 
 import itertools
 import math
+import statistics
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -21,7 +22,7 @@ PENALISED_BELOW = 0.5
 
 @dataclass(frozen=True)
 class Summary:
-    """What a user reads from a run.
+    """What a user reads from a run, or the mean of several runs.
 
     Attributes:
         blocks: How many were certified within the row's time.
@@ -29,10 +30,10 @@ class Summary:
         target_s: When a model first had the target accuracy; infinite if none had.
         accuracy: That of the last block that both sides have.
         shares: Each trainer's mean share of a block's aggregate.
-        penalised: The numbers of the trainers that have lost most of their trust.
+        penalised: The numbers of the trainers that have lost most of their trust, in any of the runs.
     """
 
-    blocks: int
+    blocks: float
     round_s: float
     target_s: float
     accuracy: float
@@ -41,13 +42,11 @@ class Summary:
 
 
 @dataclass(frozen=True)
-class Comparison:
-    """Both sides of a row. ``spread`` is the range of the simulated final accuracy over several seeds."""
+class RunPair:
+    """The real and the simulated run of a row with one seed."""
 
-    row: Row
     real_rounds: Sequence[Round]
     simulated_rounds: Sequence[Round]
-    spread: float
 
     @property
     def common_height(self) -> int:
@@ -62,8 +61,25 @@ class Comparison:
     def simulated(self) -> Summary:
         return summarise(self.simulated_rounds, self.common_height)
 
+
+@dataclass(frozen=True)
+class Comparison:
+    """Both sides of a row, with a pair for each seed. ``spread`` is the range of several simulated final accuracies."""
+
+    row: Row
+    pairs: Sequence[RunPair]
+    spread: float
+
+    @property
+    def real(self) -> Summary:
+        return average([pair.real for pair in self.pairs])
+
+    @property
+    def simulated(self) -> Summary:
+        return average([pair.simulated for pair in self.pairs])
+
     def list_misses(self) -> list[str]:
-        """Return the names of the measures in which the simulated run differs from the real one beyond tolerance."""
+        """Return the names of the measures in which the simulated runs differ from the real ones beyond tolerance."""
         real = self.real
         simulated = self.simulated
         agreements = {
@@ -71,7 +87,7 @@ class Comparison:
             "round": is_close(real.round_s, simulated.round_s, TIME_TOLERANCE),
             "time to the accuracy": is_close(real.target_s, simulated.target_s, TIME_TOLERANCE),
             "accuracy": abs(simulated.accuracy - real.accuracy) <= max(ACCURACY_TOLERANCE, self.spread),
-            "penalised": real.penalised == simulated.penalised,
+            "penalised": all(pair.real.penalised == pair.simulated.penalised for pair in self.pairs),
         }
         return [measure for measure, agrees in agreements.items() if not agrees]
 
@@ -90,6 +106,18 @@ def summarise(rounds: Sequence[Round], common_height: int) -> Summary:
         accuracy=rounds[common_height - 1].accuracy,
         shares=np.mean([round_.weights for round_ in rounds], axis=0).tolist(),
         penalised=penalised,
+    )
+
+
+def average(summaries: Sequence[Summary]) -> Summary:
+    """Return the mean of several runs' summaries."""
+    return Summary(
+        blocks=statistics.fmean(each.blocks for each in summaries),
+        round_s=statistics.fmean(each.round_s for each in summaries),
+        target_s=statistics.fmean(each.target_s for each in summaries),
+        accuracy=statistics.fmean(each.accuracy for each in summaries),
+        shares=np.mean([each.shares for each in summaries], axis=0).tolist(),
+        penalised=sorted({trainer for each in summaries for trainer in each.penalised}),
     )
 
 

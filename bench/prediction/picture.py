@@ -36,13 +36,14 @@ def draw_picture(comparisons: Sequence[Comparison], path: Path) -> None:
 
 
 def draw_panel(axes: Axes, condition: str, comparisons: Sequence[Comparison]) -> None:
-    """Draw the accuracy over time for each setting of a condition: the real run solid, the simulated one dotted."""
+    """Draw the accuracy over time for each setting of a condition, with the first seed: real solid, simulated dotted."""
     helm_value, title = PANELS[condition]
     axes.set(title=title, xlabel="time (s)", xlim=(0, DURATION_S))
 
     for comparison in comparisons:
-        (real_line,) = axes.plot(*list_points(comparison.real_rounds), label=comparison.row.setting)
-        axes.plot(*list_points(comparison.simulated_rounds), color=real_line.get_color(), linestyle=":")
+        pair = comparison.pairs[0]
+        (real_line,) = axes.plot(*list_points(pair.real_rounds), label=comparison.row.setting)
+        axes.plot(*list_points(pair.simulated_rounds), color=real_line.get_color(), linestyle=":")
     if comparisons:
         axes.legend(title=helm_value)
 

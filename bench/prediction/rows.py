@@ -18,12 +18,19 @@ GROUP = [4, 5]
 SLOWDOWN = 3
 ATTACKS = {"noisy": "gaussian:std=0.3", "reversing": "sign_flip:factor=3"}
 """The group's attack, by condition. Noise costs no trust under ``penalty``, so there is also one that does."""
+SCHEMES = ("bsp", "ssp", "bap")
 POLICIES = ("none", "flobc", "penalty")
+SEEDS = 3
+"""How many seeds a row has if one run says too little. Under ``ssp`` and ``bap``, milliseconds decide which updates a
+block has: with trainings that were 1 % longer, a simulation of ``slow/bap`` made 20 blocks instead of 26."""
 
 
 @dataclass(frozen=True)
 class Row:
-    """One request. Rows with the same ``condition`` differ in one setting, so their order can be compared."""
+    """One request, which both sides run with ``seeds`` seeds.
+
+    Rows with the same ``condition`` differ in one setting, so their order can be compared.
+    """
 
     condition: str
     setting: str
@@ -31,6 +38,7 @@ class Row:
     trust: str = "penalty"
     trainers: int = 6
     validators: int = 4
+    seeds: int = 1
 
     @property
     def name(self) -> str:
@@ -54,7 +62,7 @@ class Row:
 
 
 ROWS = (
-    *(Row(condition, sync, sync=sync) for condition in ("equal", "slow") for sync in ("bsp", "ssp", "bap")),
+    *(Row(condition, sync, sync=sync, seeds=SEEDS) for condition in ("equal", "slow") for sync in SCHEMES),
     *(Row(condition, trust, trust=trust) for condition in ("honest", *ATTACKS) for trust in POLICIES),
     *(Row("stopped", f"{10 - count}:{count}", trainers=10 - count, validators=count) for count in (3, 4, 7)),
 )
