@@ -36,7 +36,7 @@ def draw_picture(comparisons: Sequence[Comparison], path: Path) -> None:
 
 
 def draw_panel(axes: Axes, condition: str, comparisons: Sequence[Comparison]) -> None:
-    """Draw the accuracy over time for each setting of a condition, with the first seed: real solid, simulated dotted."""
+    """Draw the first seed of each setting of a condition: the real accuracy solid, the simulated one dotted."""
     helm_value, title = PANELS[condition]
     axes.set(title=title, xlabel="time (s)", xlim=(0, DURATION_S))
 
