@@ -112,7 +112,7 @@ def parse_options() -> argparse.Namespace:
 
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", nargs="+", choices=names, default=names, metavar="ROWS", help=", ".join(names))
-    parser.add_argument("--seed", type=int, default=301, help="the first seed; default: 301, above those of the design")
+    parser.add_argument("--seed", type=int, default=301, help="the first seed; default: 301")
     parser.add_argument("--out", type=Path, default=ROOT / ".bench" / "prediction", metavar="DIR")
     return parser.parse_args()
 

@@ -82,10 +82,12 @@ class Comparison:
         """Return the names of the measures in which the simulated runs differ from the real ones beyond tolerance."""
         real = self.real
         simulated = self.simulated
+        reach_alike = all(math.isinf(pair.real.target_s) == math.isinf(pair.simulated.target_s) for pair in self.pairs)
+
         agreements = {
             "blocks": abs(simulated.blocks - real.blocks) <= max(1, TIME_TOLERANCE * real.blocks),
             "round": is_close(real.round_s, simulated.round_s, TIME_TOLERANCE),
-            "time to the accuracy": is_close(real.target_s, simulated.target_s, TIME_TOLERANCE),
+            "time to the accuracy": reach_alike and is_close(real.target_s, simulated.target_s, TIME_TOLERANCE),
             "accuracy": abs(simulated.accuracy - real.accuracy) <= max(ACCURACY_TOLERANCE, self.spread),
             "penalised": all(pair.real.penalised == pair.simulated.penalised for pair in self.pairs),
         }

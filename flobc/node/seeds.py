@@ -49,7 +49,7 @@ class Durations:
 
     def compute_score_ms(self, updates: int, is_scored_alone: bool) -> int:
         """Return the mean time in which a validator can vote on this many updates, once they have arrived."""
-        checking_ms = updates * self.per_update_us // 1000
+        checking_ms = round(updates * self.per_update_us / 1000)
         return checking_ms + updates * self.score_ms if is_scored_alone else checking_ms
 
     def compute_aggregate_ms(self, validators: int) -> int:

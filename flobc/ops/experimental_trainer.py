@@ -39,7 +39,8 @@ class ExperimentSettings(TrainerSettings):
 class StepDelay:
     """Waits after each step of one training, until the step has taken ``factor`` times as long.
 
-    One wait at the end would not do: a training that a block stops would have taken its steps at full speed.
+    One wait at the end would not do: a training that a block stops would have taken its steps at full speed. That
+    remains so for a script, which takes its steps in another process and reports them all at the end.
     """
 
     factor: float
@@ -47,21 +48,31 @@ class StepDelay:
     is_stopped: Callable[[], bool]
     _steps: int = 0
     _resumed_s: float | None = None
+    _overslept_s: float = 0
 
     def on_steps(self, steps: int) -> None:
         """Wait for the steps since the last call. The first call only starts the clock."""
         wait_for_gpu()  # or it would compute during the wait
 
         if self._resumed_s is not None:
-            new_steps = max(1, steps - self._steps)  # a script reports all its steps at once
-            step_s = (time.monotonic() - self._resumed_s) / new_steps
-            for _ in range(new_steps):
-                self.wait((self.factor - 1) * step_s)
-                if self.is_stopped():
-                    break
+            new_steps = max(1, steps - self._steps)
+            self._delay(new_steps, step_s=(time.monotonic() - self._resumed_s) / new_steps)
 
         self._steps = steps
         self._resumed_s = time.monotonic()
+
+    def _delay(self, steps: int, step_s: float) -> None:
+        """Wait for these steps, or until the one in which the training is stopped has ended."""
+        # A wait lasts a little too long, which would add up over many short steps.
+        due_s = time.monotonic() - self._overslept_s
+        for _ in range(steps):
+            due_s += (self.factor - 1) * step_s
+            if (left_s := due_s - time.monotonic()) > 0:
+                self.wait(left_s)
+            if self.is_stopped():
+                break
+
+        self._overslept_s = max(0, time.monotonic() - due_s)
 
 
 @dataclass(frozen=True)

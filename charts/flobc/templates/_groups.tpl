@@ -128,6 +128,9 @@
 {{- if or (eq .name "default") (regexMatch `^[0-9]+$` .name) -}}
 {{- fail (printf "trainers.groups contains the name %s, which stands for trainers outside the groups; use another one, such as gpu." .name) -}}
 {{- end -}}
+{{- if and .slowdown (gt (int $values.trainers.perPod) 1) -}}
+{{- fail (printf "trainers.groups gives %s a slowdown, but the trainers of a pod share its workers, and would also wait for each other; set trainers.perPod to 1." .name) -}}
+{{- end -}}
 {{- if .attack -}}
 {{- include "flobc.checkAttack" (dict "root" $ "group" .) -}}
 {{- end -}}

@@ -79,7 +79,8 @@ def should_stop(steps: int) -> bool:
     """Return whether a task's ``train`` should return its model now, because a new block has arrived.
 
     Call this after each step, on the thread that runs ``train``, and state the steps in the ``TrainResult``. Under
-    ``ssp`` and ``bap``, a trainer continues to train during the pause only if its task does both.
+    ``ssp`` and ``bap``, a trainer continues to train during the pause only if its task does both. In an
+    experiment with a ``slowdown``, this call also makes the step last longer.
 
     Args:
         steps: How many steps this call of ``train`` has taken.

@@ -73,6 +73,7 @@ def test_names_of_plug_ins_are_valid(values: Item) -> None:
         ({"trainers": {"groups": [NOISY | {"attack": "alie"}]}}, "is alie, which needs the updates of honest trainers"),
         ({"trainers": {"groups": [NOISY | {"attack": "nan@0.5"}]}}, "all trainers of a group attack"),
         ({"trainers": {"groups": [SLOW | {"slowdown": 1}]}}, "slowdown"),
+        ({"trainers": {"groups": [SLOW], "perPod": 2}}, "gives slow a slowdown, but the trainers of a pod share"),
         (
             {"trainers": {"groups": [NOISY, SLOW]}, "ratio": "2:4"},
             "has 3 pods, but ratio 2:4 gives only 2",

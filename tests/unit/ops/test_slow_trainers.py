@@ -74,6 +74,16 @@ def test_a_training_takes_the_factor_times_as_long(clock: Clock, asks_every: flo
     assert clock.now_s == pytest.approx(FACTOR * STEPS * trainers)
 
 
+@pytest.mark.parametrize("asks_every", [1, STEPS])
+def test_waits_that_last_too_long_do_not_add_up(clock: Clock, asks_every: int) -> None:
+    excess_s = 5
+    maker = SlowMaker(UpdateMaker(), FACTOR, wait=lambda duration_s: clock.sleep(duration_s + excess_s))
+
+    train_updates(Stepping(clock, asks_every), UpdateCoding(PREPARED.genesis), BASE, [maker.prepare(TRAINING)])
+
+    assert FACTOR * STEPS <= clock.now_s <= FACTOR * STEPS + excess_s
+
+
 def test_the_synthetic_task_does_not_make_up_for_the_waits(clock: Clock) -> None:
     train_slowly(get_task("synthetic:parameters=1000,training_ms=2000"), clock)
 

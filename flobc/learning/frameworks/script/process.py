@@ -178,8 +178,9 @@ class ScriptProcess:
 
         started_s = time.monotonic()
         reply = self.wait_for(Reply, limit_s)
+        duration_s = time.monotonic() - started_s
         if not should_stop(reply.steps):  # a stopped training is no measure
-            self._slowest_s[request.action] = max(slowest_s or 0, time.monotonic() - started_s)
+            self._slowest_s[request.action] = max(slowest_s or 0, duration_s)
         return reply
 
     def read_vector(self) -> Vector:
