@@ -53,6 +53,11 @@ def query(release: Release, expression: str, label: str = "trainer") -> dict[str
     return {each["metric"].get(label, ""): float(each["value"][1]) for each in answer["data"]["result"]}
 
 
+def compute_shares(values: dict[str, float]) -> dict[str, float]:
+    total = sum(values.values())
+    return {name: value / total for name, value in values.items()}
+
+
 @pytest.mark.parametrize(("ratio", "partition"), [("4:2", "iid"), ("3:1", "dirichlet:0.5")])
 def test_an_install_trains_on_all_data_as_a_run_does(
     release: Release, tmp_path: Path, ratio: str, partition: str
@@ -71,9 +76,9 @@ def test_an_install_trains_on_all_data_as_a_run_does(
 
     statement = ask(release, "chain", "contribution")
     contributions = {statement["names"][row["key"]]: row["contribution"] for row in statement["contributions"]}
-    print(contributions)
-    assert contributions.keys() == {f"flobc-trainer-{index}" for index in range(trainers)}
-    assert partition != "iid" or max(contributions.values()) < 2 * min(contributions.values())
+    in_run = {f"flobc-trainer-{row['trainer']}": row["contribution"] for row in run.contribution}
+    print(f"contributions {contributions}, in a run {in_run}")
+    assert compute_shares(contributions) == pytest.approx(compute_shares(in_run), abs=0.1)
 
 
 def test_invalid_install_that_a_run_refuses_starts_no_service(release: Release, tmp_path: Path) -> None:
