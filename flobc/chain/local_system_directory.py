@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from flobc.learning.task_api.task import Vector
 
 MARKER = "system.json"
-CHECKPOINT = "checkpoint"
-"""Where the chain can be read from while the system is stopped, if its oldest blocks were deleted."""
 _BEST_HEADERS = "best/headers"
 _BEST_MODELS = "best/models"
 _MAX_HEADERS_BYTES = 1 << 28
@@ -169,13 +167,18 @@ def save_best(root: Path, best: BestModel, model: Vector | None) -> None:
     models.keep_only(frozenset({best.block.header.model}))
 
 
+def load_encoded_best(root: Path) -> bytes | None:
+    """Return the bytes that ``load_best`` decodes, or None."""
+    return read_regular(root / _BEST_HEADERS, _MAX_HEADERS_BYTES)
+
+
 def load_best(root: Path) -> BestModel | None:
     """Return the unchecked headers of the model that was best at the last ``flobc down``.
 
     Raises:
         DataError: The file is damaged.
     """
-    data = read_regular(root / _BEST_HEADERS, _MAX_HEADERS_BYTES)
+    data = load_encoded_best(root)
     try:
         return None if data is None else decode(BestModel, data)
     except RemoteProtocolError as error:

@@ -13,6 +13,7 @@ import pytest
 from flobc.adapters.detached_processes import DetachedProcess, LocalServer, is_port_open
 from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.settings import RedisSettings
+from flobc.adapters.redis.stored_keys import StoredKeys
 from flobc.adapters.redis.stores import RedisBlocks, RedisModels
 from flobc.errors import FlobcError, StoreFullError, TransientError, UsageError
 from flobc.ops.doctor import check_redis_settings
@@ -54,6 +55,55 @@ def is_written(client: RedisClient) -> bool:
     """Whether all that was acknowledged has left the server for its log on disk."""
     info = client.get_info()
     return info["aof_buffer_length"] == 0 and info["aof_pending_bio_fsync"] == 0
+
+
+def rewrite_files(client: RedisClient) -> None:
+    client.call("BGREWRITEAOF")
+    wait_until(lambda: not any(client.get_info()[f"aof_rewrite_{state}"] for state in ("in_progress", "scheduled")))
+
+
+@pytest.mark.parametrize("has_snapshot", ["no", "yes"])  # systems of release 3.0.0 and older have snapshots
+def test_a_killed_server_s_files_give_what_it_would_answer(
+    tmp_path: Path, server: LocalServer, client: RedisClient, has_snapshot: str
+) -> None:
+    numbers = [sign * (2**bits - less) for bits in (0, 7, 12, 15, 23, 31, 62) for less in (0, 1) for sign in (1, -1)]
+    words = [*(b"%d" % number for number in numbers), b"", b"007", b"\xff" * 63, b"\r\n" * 32]
+    hashes = {"small": dict(zip(words, reversed(words), strict=True)), "large": {b"1": b"x" * 300, b"2": b"y" * 20_000}}
+    for name, fields in hashes.items():
+        client.write_together([("HSET", name, field, value) for field, value in fields.items()])
+    client.write_together([("SET", index, word) for index, word in enumerate(words)])
+
+    blocks, model = build_chain(4), build_model(1, 5 * CHUNK_SIZE)
+    store = RedisBlocks(client, GENESIS_HEAD)
+    for block in blocks[:2]:
+        store.append(block)
+    RedisModels(client, CHUNK_SIZE).put(name_model(model), model)
+    client.call("CONFIG", "SET", "aof-use-rdb-preamble", has_snapshot)
+    rewrite_files(client)
+    store.drop(1)
+    for block in blocks[2:]:
+        store.append(block)
+    wait_until(lambda: is_written(client))
+    server.kill()
+
+    stored = StoredKeys(tmp_path / "redis", "chain")
+    for name, fields in hashes.items():
+        assert {field: stored.call("HGET", name, field) for field in stored.call("HKEYS", name)} == fields
+    assert stored.call("MGET", *range(len(words))) == words
+    store = RedisBlocks(stored, GENESIS_HEAD)
+    assert (store.first, store.height) == (2, 4)
+    assert [store.get(height) for height in range(1, 5)] == [None, *blocks[1:]]
+    assert RedisModels(stored, CHUNK_SIZE).get(name_model(model)) is not None
+    with pytest.raises(UsageError, match="are only read"):
+        store.drop(2)
+
+    # The last transaction has the entry of block 4 and the head. Wherever a crash cuts it, it has no effect.
+    newest = max((tmp_path / "redis").rglob("appendonly*.aof"), key=lambda path: path.stat().st_mtime_ns)
+    data = newest.read_bytes()
+    for size_bytes in range(data.upper().rindex(b"MULTI"), len(data), 7):
+        newest.write_bytes(data[:size_bytes])
+        store = RedisBlocks(StoredKeys(tmp_path / "redis", "chain"), GENESIS_HEAD)
+        assert (store.height, store.get(4)) == (3, None)
 
 
 def test_a_killed_server_comes_back_with_its_head(tmp_path: Path, server: LocalServer, client: RedisClient) -> None:

@@ -15,7 +15,7 @@ from playwright.sync_api import Browser, Page, Route, expect
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.redis.client import RedisClient
 from flobc.adapters.redis.settings import RedisSettings
-from flobc.adapters.redis.stores import _Entry, get_prefix
+from flobc.adapters.redis.stores import get_prefix
 from flobc.chain.run_directory import load_genesis
 from flobc.protocol.blocks import Block
 from flobc.protocol.encoding import decode, encode
@@ -266,9 +266,9 @@ def test_a_block_that_was_forged_in_redis_is_broken(system: WholeSystem, page: P
     client = RedisClient(RedisSettings.from_url(system.plan.redis, get_prefix(load_genesis(system.root))))
     key = client.key("block", FORGED)
     before = client.call("GET", key)
-    entry = decode(_Entry, before[32:])
-    header = dataclasses.replace(entry.block.header, metric=999_999)
-    data = encode(dataclasses.replace(entry, block=dataclasses.replace(entry.block, header=header)))
+    block = decode(Block, before[32:-32])  # between the entry's checksum and the body's digest
+    header = dataclasses.replace(block.header, metric=999_999)
+    data = encode(dataclasses.replace(block, header=header)) + before[-32:]
 
     try:
         client.call("SET", key, sha256(data).digest() + data)

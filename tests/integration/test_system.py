@@ -7,7 +7,7 @@ import json
 import shlex
 import time
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -15,8 +15,12 @@ import pytest
 
 from flobc import verify
 from flobc.adapters.grpc import is_serving
+from flobc.adapters.redis.stored_keys import StoredKeys
+from flobc.adapters.redis.stores import build_stores, get_prefix
+from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.errors import TransientError
+from flobc.protocol.consensus.state_machine import fold_log
 from tests.support.system import TASK, TRAINERS, WholeSystem, running, whole_system
 
 MOVING_BLOCKS = 3
@@ -83,6 +87,10 @@ def test_a_system_is_ready_when_up_returns_and_continues_where_down_left_it(
     for address in (*system.plan.validators, *system.plan.ledgers):
         assert not is_serving(address)
     assert main(["verify", "--full", place, "--quiet"]) == 0  # from files alone
+    with closing(open_chain(system.root)) as stopped:
+        stored = StoredKeys(system.root / "redis", get_prefix(stopped.genesis))
+        logged_height = max(step.after.height for step in fold_log(stopped.begin(), stopped.records()))
+        assert build_stores(stored, stopped.genesis).blocks.height == logged_height  # later releases replay no log
     start_s = time.monotonic()
     system.up()
     assert system.read_height() >= height + MOVING_BLOCKS

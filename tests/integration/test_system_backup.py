@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from flobc import verify
 from flobc.chain.local_system_directory import find_sealed_height
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
@@ -31,6 +32,7 @@ def test_a_lost_system_continues_from_a_copy_of_its_folder(tmp_path: Path, capsy
         system.kill_in_a_round(*system.list_processes())
         sealed = find_sealed_height(system.root, get_chain_id(load_genesis(system.root)))
         assert sealed >= 5
+        assert verify(system.root).height >= sealed - 1  # from the files that the kill has left
 
         shutil.copytree(system.root, backup)
         shutil.rmtree(system.root)

@@ -4,10 +4,10 @@ import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 import redis
 from redis.backoff import NoBackoff
@@ -84,6 +84,31 @@ class _PinnedClient:
         if self.has_begun:
             raise redis.ConnectionError("the connection ended between two writes that belong together")
         connection.on_connect()
+
+
+class RedisCommands(Protocol):
+    """What the stores need: a ``RedisClient``, or ``StoredKeys`` for reading a stopped server's files.
+
+    Attributes:
+        address: Where the keys are, for messages.
+    """
+
+    address: str
+
+    def key(self, *parts: object) -> str:
+        """Return a key with the chain's prefix."""
+
+    def call(self, *command: Any) -> Any:
+        """Run one command and return its answer."""
+
+    def write_together(self, commands: Sequence[Sequence[Any]]) -> None:
+        """Run commands that take effect together or not at all."""
+
+    def prepare(self, script: str) -> Callable[[Sequence[str], Sequence[Any]], Any]:
+        """Return a function that runs a Lua script atomically, given keys and arguments."""
+
+    def on_one_connection(self) -> AbstractContextManager[None]:
+        """Return a context manager in which this thread's commands stay in order."""
 
 
 class RedisClient:

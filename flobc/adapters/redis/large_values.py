@@ -13,7 +13,7 @@ write equal bytes.
 
 from collections.abc import Iterator
 
-from flobc.adapters.redis.client import RETRY_DELAY_S, RedisClient
+from flobc.adapters.redis.client import RETRY_DELAY_S, RedisCommands
 from flobc.errors import DataError, TransientError
 from flobc.ports.stores import MAX_MODEL_BYTES
 
@@ -47,7 +47,7 @@ redis.call('HDEL', KEYS[2], ARGV[1])
 class PagedValues:
     """Named byte strings, stored in pieces of ``piece_bytes``. Every method may raise TransientError."""
 
-    def __init__(self, client: RedisClient, kind: str, piece_bytes: int) -> None:
+    def __init__(self, client: RedisCommands, kind: str, piece_bytes: int) -> None:
         self._client = client
         self._kind = kind
         self._piece_bytes = piece_bytes

@@ -19,7 +19,7 @@ from hashlib import sha256
 
 import numpy as np
 
-from flobc.adapters.redis.client import RETRY_DELAY_S, RedisClient
+from flobc.adapters.redis.client import RETRY_DELAY_S, RedisCommands
 from flobc.adapters.redis.large_values import PagedValues
 from flobc.errors import DataError, RemoteProtocolError, TransientError
 from flobc.learning.task_api.model_digest import compute_model_digest
@@ -37,7 +37,7 @@ from flobc.ports.stores import (
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import EMPTY_BODY, Block, Body, Header, compute_header_digest
 from flobc.protocol.consensus.state import build_initial_state
-from flobc.protocol.encoding import Digest, decode, encode
+from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.merkle import compute_step_digest
 from flobc.protocol.roles.log_checkpoint import Checkpoint
@@ -81,12 +81,20 @@ return 1
 """
 
 
-@dataclasses.dataclass(frozen=True)
+@dataclass(frozen=True)
 class _Entry:
-    """A block without its body, with the SHA-256 of the encoded body."""
+    """An encoded block with an empty body, and the SHA-256 of the encoded body, which is stored separately."""
 
-    block: Block
-    body: Digest  # the body's digest; the body itself is stored separately
+    block: bytes
+    body: bytes
+
+
+@dataclass(frozen=True)
+class EncodedBlock:
+    """A block as it is stored: the encoded block with an empty body, and the encoded body."""
+
+    without_body: bytes
+    body: bytes
 
 
 MAX_DIGITS = 20
@@ -99,7 +107,7 @@ class RedisBlocks:
     Every method may raise TransientError.
     """
 
-    def __init__(self, client: RedisClient, genesis_header_digest: bytes) -> None:
+    def __init__(self, client: RedisCommands, genesis_header_digest: bytes) -> None:
         self._client = client
         self._genesis_head = _format_head(0, genesis_header_digest)
         self._bodies = PagedValues(client, "body", PAGE_BYTES)
@@ -124,12 +132,11 @@ class RedisBlocks:
         # The body comes first, so that the head never refers to a block that is not complete.
         body = encode(block.body)
         body_digest = sha256(body).digest()
-        entry = _Entry(dataclasses.replace(block, body=EMPTY_BODY), body_digest)
         body_name = _format_body_name(block.height, body_digest)
         self._bodies.put(body_name, body)
 
         # The script compares the head again, because another replica may have moved it meanwhile.
-        encoded_entry = encode(entry)
+        encoded_entry = encode(dataclasses.replace(block, body=EMPTY_BODY)) + body_digest
         entry_with_checksum = sha256(encoded_entry).digest() + encoded_entry
         new_head = _format_head(block.height, compute_header_digest(block.header))
         complete_bodies_key = self._bodies.held
@@ -152,6 +159,21 @@ class RedisBlocks:
         Raises:
             DataError: If it is damaged, or missing below the head.
         """
+        stored = self.get_encoded(height)
+        if stored is None:
+            return None
+
+        try:
+            return dataclasses.replace(decode(Block, stored.without_body), body=decode(Body, stored.body))
+        except RemoteProtocolError as error:
+            raise self._build_damage_error(height, str(error)) from error
+
+    def get_encoded(self, height: int) -> EncodedBlock | None:
+        """Return the bytes of the block at this height, or None.
+
+        Raises:
+            DataError: If they are damaged, or missing below the head.
+        """
         entry = self._read_entry(height)
         if entry is None:
             return None
@@ -161,11 +183,7 @@ class RedisBlocks:
             raise self._build_damage_error(height, "its body is missing")
         if sha256(data).digest() != entry.body:
             raise self._build_damage_error(height, "its body has another digest")
-
-        try:
-            return dataclasses.replace(entry.block, body=decode(Body, bytes(data)))
-        except RemoteProtocolError as error:
-            raise self._build_damage_error(height, str(error)) from error
+        return EncodedBlock(entry.block, bytes(data))
 
     @property
     def height(self) -> int:
@@ -244,10 +262,7 @@ class RedisBlocks:
         checksum, encoded_entry = data[:32], data[32:]
         if sha256(encoded_entry).digest() != checksum:
             raise self._build_damage_error(height, "it has another digest")
-        try:
-            return decode(_Entry, encoded_entry)
-        except RemoteProtocolError as error:
-            raise self._build_damage_error(height, str(error)) from error
+        return _Entry(encoded_entry[:-32], encoded_entry[-32:])
 
     def _forget_unused_body(self, height: int, digest: bytes) -> None:
         """Delete the body that this replica wrote, because another replica stored its block first.
@@ -279,7 +294,7 @@ class RedisModels:
     replica has just stored. It stores them again when it reaches their block. Every method may raise TransientError.
     """
 
-    def __init__(self, client: RedisClient, chunk_size: int) -> None:
+    def __init__(self, client: RedisCommands, chunk_size: int) -> None:
         self._address = client.address
         self._chunk_size = chunk_size
         self._values = PagedValues(client, "model", 4 * chunk_size)
@@ -319,7 +334,7 @@ class RedisModels:
 class RedisSteps:
     """Encoded steps by digest; otherwise like ``RedisModels``."""
 
-    def __init__(self, client: RedisClient) -> None:
+    def __init__(self, client: RedisCommands) -> None:
         self._address = client.address
         self._values = PagedValues(client, "step", PAGE_BYTES)
 
@@ -357,7 +372,7 @@ class RedisSteps:
 class RedisModelIndex:
     """Entries by height. Several replicas may write at once. Every method may raise TransientError."""
 
-    def __init__(self, client: RedisClient) -> None:
+    def __init__(self, client: RedisCommands) -> None:
         self._client = client
         self._key = client.key("models")
         self._best_key = client.key("best")
@@ -391,6 +406,11 @@ class RedisModelIndex:
                 candidates.append(decode(BestModel, data))
         return max(candidates, key=lambda best: best.height, default=None)
 
+    def get_encoded_best(self) -> bytes | None:
+        """Return the bytes of the highest entry that says which model is best, or None."""
+        heights = self._client.call("HKEYS", self._best_key)
+        return self._client.call("HGET", self._best_key, max(heights, key=int)) if heights else None
+
     def _drop(self, key: str, below: int) -> None:
         old_heights = [height for height in self._client.call("HKEYS", key) if int(height) < below]
         if old_heights:
@@ -400,7 +420,7 @@ class RedisModelIndex:
 class RedisStates:
     """Encoded core states by digest. Several replicas may write at once. Every method may raise TransientError."""
 
-    def __init__(self, client: RedisClient) -> None:
+    def __init__(self, client: RedisCommands) -> None:
         self._client = client
 
     def put(self, digest: bytes, state: bytes) -> None:
@@ -428,7 +448,7 @@ class RedisStates:
 class RedisCheckpoints:
     """Checkpoints by height. Several replicas may write at once. Every method may raise TransientError."""
 
-    def __init__(self, client: RedisClient) -> None:
+    def __init__(self, client: RedisCommands) -> None:
         self._client = client
         self._key = client.key("checkpoints")
 
@@ -443,14 +463,23 @@ class RedisCheckpoints:
         Raises:
             DataError: If it is damaged.
         """
-        data = self._client.call("HGET", self._key, height)
+        data = self.get_encoded(height)
+        return None if data is None else decode(Checkpoint, data)
+
+    def get_encoded(self, height: int) -> bytes | None:
+        """Return the bytes of the checkpoint at this height, or None.
+
+        Raises:
+            DataError: If they are damaged.
+        """
+        data: bytes | None = self._client.call("HGET", self._key, height)
         if data is None:
             return None
 
         checksum, encoded_checkpoint = data[:32], data[32:]
         if sha256(encoded_checkpoint).digest() != checksum:
             raise DataError(f"The checkpoint {height} in Redis at {self._client.address} is damaged; use another one.")
-        return decode(Checkpoint, encoded_checkpoint)
+        return encoded_checkpoint
 
     def list_heights(self) -> list[int]:
         """Return the heights of all checkpoints in ascending order."""
@@ -477,7 +506,7 @@ class LedgerStores:
     in_order: Callable[[], AbstractContextManager[None]] = nullcontext
 
 
-def build_stores(client: RedisClient, genesis: Genesis) -> LedgerStores:
+def build_stores(client: RedisCommands, genesis: Genesis) -> LedgerStores:
     """Return the chain's stores in Redis. This does not connect to the server."""
     return LedgerStores(
         blocks=RedisBlocks(client, build_initial_state(genesis).head_digest),

@@ -11,12 +11,12 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from flobc.adapters.filesystem.stores import encode_model
-from flobc.errors import DataError
+from flobc.errors import DataError, RemoteProtocolError
 from flobc.ports.stores import Payload
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import EMPTY_BODY, Block, CertifiedHeader
 from flobc.protocol.configuration import Configuration, get_first_configuration
-from flobc.protocol.consensus.state import ChainState, CoreState, build_initial_state
+from flobc.protocol.consensus.state import ChainState, CoreState, build_initial_state, decode_state
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
@@ -83,12 +83,16 @@ class ChainReader(ABC):
     """Whether this kind of location stores the log. Ledgers do not, and neither do exports from them."""
     is_excerpt = False
     """Whether the chain may have grown after ``height`` was read. If so, the log can contain later blocks too."""
+    has_states = False
+    """Whether this kind of location stores the core state of each block. Otherwise they are computed from the log."""
+    checkpoint: Checkpoint | None = None
 
     def __init__(self, name: str, genesis: Genesis, height: int, checkpoint: Checkpoint | None = None) -> None:
         self.name = name
         self.genesis = genesis
         self.height = height
-        self.checkpoint = checkpoint
+        if checkpoint is not None:  # a subclass may read it only when it is needed
+            self.checkpoint = checkpoint
 
         self.keys: Sequence[Identity] = ()
         self.secrets: Mapping[bytes, bytes] = {}
@@ -266,6 +270,14 @@ class ChainReader(ABC):
                 headers.append(replace(block, body=EMPTY_BODY))
         return headers
 
+    def read_core(self, block: Block) -> CoreState | None:
+        """Return a block's stored core state, or None if it is missing or damaged. Web pages can do without it."""
+        try:
+            data = self.state(block.header.state)
+            return None if data is None else decode_state(data, block.header.state)
+        except DataError, RemoteProtocolError:
+            return None
+
     def read_kept_best(self) -> BestModel | None:
         """Return the unchecked headers of the best model, if they are kept apart from the blocks."""
         return None
@@ -292,10 +304,11 @@ class ChainReader(ABC):
             start_s = time.thread_time()
             with closing(self.reopen()) as reader:
                 needs_cores = bodies and states and reader.height >= height
-                cores = replay.advance(reader) if needs_cores else {}
+                cores = replay.advance(reader) if needs_cores and not reader.has_states else {}
                 for number in range(max(height, reader.first), reader.height + 1):
                     block = reader.require_block(number)
-                    yield SeenBlock(block if bodies else replace(block, body=EMPTY_BODY), cores.pop(number, None))
+                    core = reader.read_core(block) if needs_cores and reader.has_states else cores.pop(number, None)
+                    yield SeenBlock(block if bodies else replace(block, body=EMPTY_BODY), core)
                 height = max(height, reader.height + 1)
 
             pause_s = min(PAUSE_FACTOR * (time.thread_time() - start_s), MAX_PAUSE_S)

@@ -13,7 +13,7 @@ from flobc.chain.local_system_directory import find_model, find_payload, load_pl
 from flobc.chain.readers.base import ChainReader, SeenBlock
 from flobc.chain.readers.kafka_log_and_payloads import TopicPayloads, read_topic
 from flobc.chain.run_directory import load_genesis, require_usable
-from flobc.errors import DataError, RemoteProtocolError, TransientError, UsageError
+from flobc.errors import DataError, TransientError, UsageError
 from flobc.learning.task_api.task import Vector
 from flobc.ports.ledger_client import LedgerPeer, find_reconfiguration
 from flobc.ports.stores import Payload
@@ -21,7 +21,6 @@ from flobc.ports.telemetry import NO_PEER_REPORTS, PeerReports
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import Block, CertifiedHeader
-from flobc.protocol.consensus.state import CoreState, decode_state
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
 
@@ -54,6 +53,7 @@ class LedgerReader(ChainReader):
 
     has_log = False
     is_excerpt = True
+    has_states = True
 
     def __init__(
         self,
@@ -210,20 +210,12 @@ class LedgerReader(ChainReader):
             block = None
             missing_reason = str(error)
         if block is not None:
-            return SeenBlock(block, self._read_core(block) if states else None)
+            return SeenBlock(block, self.read_core(block) if states else None)
 
         header_only_blocks = self._ledger.list_blocks(height, 1)
         if not header_only_blocks:
             raise DataError(f"The ledger at {self.name} has lost block {height}; use another ledger.")
         return SeenBlock(header_only_blocks[0], missing=missing_reason)
-
-    def _read_core(self, block: Block) -> CoreState | None:
-        """Return a block's core state, or None if it is missing or damaged. Web pages can do without the state."""
-        try:
-            data = self._ledger.get_state(block.header.state)
-            return None if data is None else decode_state(data, block.header.state)
-        except DataError, RemoteProtocolError:
-            return None
 
     def close(self) -> None:
         """Close all connections. This ends a running ``follow``."""

@@ -1,91 +1,193 @@
 """Read the chain of a stopped system from the files in the system's directory.
 
-Theory of operation: the log determines the whole chain, and Kafka's files contain the log. So the blocks are
-computed from the log again, as ledgers do; the Redis files are not needed. Payloads and models come from the
-validators' folders, and older payloads from Kafka's files. No server is started and no file changed (ADR 23).
+Theory of operation: Redis's files have what the ledgers served: blocks, states, checkpoints and the newest models.
+Reading them needs no consensus rule, so every later release can do it. Kafka's files add the log and older payloads
+for callers that ask for them. No server is started and no file changed (ADR 23).
+
+After a crash, Redis can lack the newest blocks. The validators' last seals show this, and the missing blocks are then
+computed from the log. If there is no log, the reader says where its chain ends.
 """
 
 import functools
 from collections.abc import Iterator
-from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
+from functools import cached_property
 from pathlib import Path
 
-from flobc.adapters.filesystem.atomic_files import read_regular
 from flobc.adapters.kafka.segment_reader import StoredTopic
+from flobc.adapters.redis.stored_keys import StoredKeys
+from flobc.adapters.redis.stores import RedisBlocks, RedisCheckpoints, RedisModelIndex, RedisStates, get_prefix
+from flobc.adapters.redis.stores import build_stores as build_redis_stores
 from flobc.chain.local_system_directory import (
-    CHECKPOINT,
     find_model,
     find_payload,
     find_sealed_height,
     is_served,
-    load_best,
+    load_encoded_best,
     load_validator_keys,
     open_secrets,
 )
+from flobc.chain.model_history import ModelHistory
 from flobc.chain.readers.base import ChainReader, build_start_state
 from flobc.chain.readers.kafka_log_and_payloads import TopicPayloads, read_topic
 from flobc.chain.readers.remote_ledgers import SystemReader
 from flobc.chain.run_directory import load_genesis, require_usable
-from flobc.errors import DataError, RemoteProtocolError
+from flobc.errors import DataError, RemoteProtocolError, TransientError
 from flobc.learning.task_api.task import Vector
 from flobc.ports.stores import Payload
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.best_model import BestModel
-from flobc.protocol.blocks import Block
-from flobc.protocol.consensus.state import compute_state_digest
+from flobc.protocol.blocks import Block, Body
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
+from flobc.text.warning_once import warn_once
 
-_MAX_CHECKPOINT_BYTES = 1 << 28
+
+@dataclass(frozen=True)
+class _ReplayedBlocks:
+    """What the log has beyond Redis's newest block.
+
+    Attributes:
+        blocks: The encoded blocks by height.
+        states: Their encoded core states by digest.
+        start: The checkpoint of the first of them, if blocks are missing between Redis's and these.
+    """
+
+    blocks: dict[int, bytes] = field(default_factory=dict)
+    states: dict[bytes, bytes] = field(default_factory=dict)
+    start: Checkpoint | None = None
 
 
 class OfflineReader(ChainReader):
     """Reads the chain of a system that ``flobc up`` started and that is not running now.
 
     Raises:
-        DataError: The directory has no chain, or Kafka's files are damaged or incomplete.
+        DataError: The directory has no chain, or its blocks are lost in both Redis's and Kafka's files.
     """
 
+    has_states = True
+
     def __init__(self, root: Path) -> None:
-        genesis = require_usable(load_genesis(root), str(root))
+        super().__init__(str(root), require_usable(load_genesis(root), str(root)), height=0)
         self._root = root
-        log = _open_topic(root, get_topic_names(genesis).log)
-        self._start = log.starts()[0]
-        self._end = log.ends()[0]
-        self._log_id = log.topic_id
-
-        chain = _replay_log(root, self._log_id, self._start, self._end)
-        self._blocks = chain.blocks
-        self._state = chain.state
-        super().__init__(str(root), genesis, max(chain.blocks, default=0), chain.checkpoint)
-        self._require_sealed()
-
+        self._topic_payloads = TopicPayloads(lambda: _open_topic(root, get_topic_names(self.genesis).updates))
         self.keys = load_validator_keys(root)
         self.secrets = open_secrets(root, self.genesis)
-        self._topic_payloads = TopicPayloads(lambda: _open_topic(root, get_topic_names(self.genesis).updates))
+
+        self._redis: StoredKeys | None = None
+        self._first = 1
+        self._replayed = _ReplayedBlocks()
+        try:
+            self._open_redis()
+        except DataError as error:
+            if not self.has_log:
+                raise
+            warn_once(f"{error} The blocks are computed from Kafka's files instead.")
+
+        sealed_height = find_sealed_height(root, get_chain_id(self.genesis))
+        if self.height < max(sealed_height, 1):
+            self._complete(sealed_height)
+
+    def _open_redis(self) -> None:
+        """Learn which blocks Redis's files have."""
+        redis = StoredKeys(self._root / "redis", get_prefix(self.genesis))
+        blocks = _open_blocks(redis)
+        height = blocks.height
+
+        # The chain is read from a checkpoint. A crash while pruning can leave some blocks below the oldest one.
+        if blocks.first > 1:
+            starts = [start for start in RedisCheckpoints(redis).list_heights() if blocks.first <= start <= height]
+            if not starts:
+                raise DataError(
+                    f"Redis's files in {redis.address} have no checkpoint for their oldest block; start the system "
+                    f"with: flobc up --dir {self._root}"
+                )
+            self._first = starts[0]
+
+        self._redis = redis
+        self.height = height
+
+    def _complete(self, sealed_height: int) -> None:
+        """Add the blocks that Redis lacks from the log, or say that they are missing."""
+        is_lost = self.height < sealed_height - 1  # a validator seals a block only after the one before was certified
+        if self._log is not None and self.has_log:
+            start = None if self.checkpoint is None else encode(self.checkpoint)
+            self._replayed = _replay_log(self._root, self._log.topic_id, self._log.ends()[0], start, self.height)
+            self.height = max(self._replayed.blocks, default=self.height)
+            if self._replayed.start is not None:
+                self.checkpoint = self._replayed.start
+                self._first = self._replayed.start.height
+
+            if self.height < sealed_height - 1:
+                raise DataError(
+                    f"The files of Redis and Kafka in {self.name} end at block {self.height}, but a validator has "
+                    f"already sealed block {sealed_height}: the newest records are lost. Restore the directory from a "
+                    "backup."
+                )
+        elif self.height == 0 and self._log is None and not is_lost:
+            raise TransientError(
+                f"Redis has no block in {self.name}, and Kafka's files have no topic; start the system again.",
+                delay_s=0,
+            )
+        elif self.height == 0:
+            raise DataError(
+                f"Redis's files in {self.name} have no block, and Kafka's files lack the log's beginning; restore the "
+                f"directory from a backup, or start the system with: flobc up --dir {self._root}"
+            )
+        elif self.height < sealed_height:
+            warn_once(
+                f"The chain in {self.name} is shown only up to block {self.height}, where Redis's files end, but a "
+                f"validator has already sealed block {sealed_height}. Only the release that made the system can "
+                "compute the rest, from Kafka's files."
+            )
+
+    def _decode[T](self, kind: type[T], data: bytes, what: str) -> T:
+        try:
+            return decode(kind, data)
+        except RemoteProtocolError as error:
+            raise DataError(f"{what} in {self.name} is damaged ({error}); restore it from a backup.") from error
+
+    @property
+    def first(self) -> int:
+        """The height of the oldest block that can be verified."""
+        return self._first
+
+    @cached_property
+    def checkpoint(self) -> Checkpoint | None:  # type: ignore[override]
+        """Where blocks and records begin if older ones were deleted."""
+        data = (
+            None if self._redis is None or self._first == 1 else RedisCheckpoints(self._redis).get_encoded(self._first)
+        )
+        return None if data is None else self._decode(Checkpoint, data, f"Checkpoint {self._first}")
+
+    @cached_property
+    def _log(self) -> StoredTopic | None:
+        try:
+            return self._open_log()
+        except TransientError:  # Kafka's files are gone, or the system used another broker
+            return None
 
     def _open_log(self) -> StoredTopic:
         return _open_topic(self._root, get_topic_names(self.genesis).log)
 
-    def _require_sealed(self) -> None:
-        """Check that the log has every block that a validator of this system saw."""
-        sealed_height = find_sealed_height(self._root, get_chain_id(self.genesis))
-        if self.height < sealed_height - 1:  # a validator seals a block only after the block before was certified
-            raise DataError(
-                f"Kafka's files in {self.name} end at block {self.height}, but a validator has already sealed block "
-                f"{sealed_height}: the newest records are lost. Restore the directory from a backup."
-            )
+    @cached_property
+    def has_log(self) -> bool:  # type: ignore[override]
+        """Whether Kafka's files have the log from the oldest block on."""
+        if self._log is None:
+            return False
+        if self.checkpoint is None:
+            return self._log.starts()[0] == 0
+        return self.checkpoint.log_id == self._log.topic_id and self.checkpoint.offset >= self._log.starts()[0]
 
     def get_log_id(self) -> bytes:
         """Return the id of the log's topic."""
-        return self._log_id
+        return b"" if self._log is None else self._log.topic_id
 
     def get_log_start(self) -> int:
         """Return the offset of the oldest record."""
-        return self._start
+        return super().get_log_start() if self._log is None else self._log.starts()[0]
 
     def records(self) -> Iterator[bytes]:
         """Yield the log's records."""
@@ -93,31 +195,55 @@ class OfflineReader(ChainReader):
 
     def records_from(self, offset: int) -> Iterator[bytes]:
         """Yield the log's records from this offset on."""
-        return read_topic(self._open_log(), offset, self._end)
+        if self._log is None or not self.has_log:
+            return iter(())
+        return read_topic(self._open_log(), offset, self._log.ends()[0])
 
     def block(self, height: int) -> Block | None:
         """Return the block at this height, or None."""
-        data = self._blocks.get(height)
-        return None if data is None else decode(Block, data)
+        what = f"Block {height}"
+        if height in self._replayed.blocks:
+            return self._decode(Block, self._replayed.blocks[height], what)
+
+        stored = None if self._redis is None or height < self._first else _open_blocks(self._redis).get_encoded(height)
+        if stored is None:
+            return None
+        return replace(self._decode(Block, stored.without_body, what), body=self._decode(Body, stored.body, what))
 
     def state(self, digest: bytes) -> bytes | None:
-        """Return the core state of the newest block, or None if this is not its digest."""
-        return self._state if compute_state_digest(self._state) == digest else None
+        """Return the core state of a stored block, or None."""
+        stored = None if self._redis is None else RedisStates(self._redis).get(digest)
+        return stored or self._replayed.states.get(digest)
 
     def payload(self, update: bytes) -> Payload | None:
         """Return an update's payload from a validator's folder or from Kafka's files, or None."""
-        return find_payload(self._root, update) or self._topic_payloads.get(update)
+        payload = find_payload(self._root, update)
+        return self._topic_payloads.get(update) if payload is None and self._log is not None else payload
 
     def model(self, digest: bytes) -> Vector | None:
-        """Return a model of shape (D,) from a validator's folder, or None."""
-        return find_model(self._root, self.genesis, digest)
+        """Return a model of shape (D,) from a validator's folder or from Redis's files, or None."""
+        model = find_model(self._root, self.genesis, digest)
+        if model is not None or self._redis is None:
+            return model
+        return ModelHistory(self.genesis, build_redis_stores(self._redis, self.genesis), _NoValidators()).get(digest)
 
     def read_kept_best(self) -> BestModel | None:
-        """Return the headers that ``flobc down`` stored, or None."""
-        return load_best(self._root)
+        """Return the best model's headers from Redis's files, or else those that ``flobc down`` stored, or None."""
+        stored = None if self._redis is None else RedisModelIndex(self._redis).get_encoded_best()
+        data = stored or load_encoded_best(self._root)
+        return None if data is None else self._decode(BestModel, data, "The best model's proof")
 
     def _open_again(self) -> ChainReader:
         return open_system(self._root)
+
+
+class _NoValidators:
+    """The source of models in a stopped system. ``find_model`` has read the validators' folders before."""
+
+    def get_model(self, *_: object) -> None:
+        return None
+
+    get_step = get_model
 
 
 def open_system(root: Path) -> ChainReader:
@@ -130,67 +256,38 @@ def open_system(root: Path) -> ChainReader:
     return SystemReader(root) if is_served(root) else OfflineReader(root)
 
 
+def _open_blocks(redis: StoredKeys) -> RedisBlocks:
+    return RedisBlocks(redis, genesis_header_digest=bytes(32))  # only a store that appends compares this digest
+
+
 def _open_topic(root: Path, name: str) -> StoredTopic:
     return StoredTopic(root / "kafka" / "data", name)
 
 
-@dataclass(frozen=True)
-class _ReplayedChain:
-    """What the log of a stopped system gives.
-
-    Attributes:
-        checkpoint: Where the log begins, if it lacks older records.
-        blocks: The encoded blocks by height.
-        state: The encoded core state of the newest block.
-    """
-
-    checkpoint: Checkpoint | None
-    blocks: dict[int, bytes]
-    state: bytes
-
-
 # The explorer opens the chain again for every page, so the result is cached until the log changes.
 @functools.lru_cache(maxsize=1)
-def _replay_log(root: Path, log_id: bytes, start: int, end: int) -> _ReplayedChain:
-    """Compute the blocks from the records of the log, whose offsets are from ``start`` to below ``end``."""
-    genesis = require_usable(load_genesis(root), str(root))
-    checkpoint = _load_checkpoint(root, log_id, start) if start else None
+def _replay_log(root: Path, log_id: bytes, end: int, start: bytes | None, stored_height: int) -> _ReplayedBlocks:
+    """Compute the blocks above ``stored_height`` from the log, between an encoded checkpoint and the offset ``end``."""
+    genesis = load_genesis(root)
+    checkpoint = None if start is None else decode(Checkpoint, start)
     first_offset = 0 if checkpoint is None else checkpoint.offset
     records = read_topic(_open_topic(root, get_topic_names(genesis).log), first_offset, end)
     state = build_start_state(genesis, checkpoint)
 
     # A header commits to the state at which its round closed, not to the one at which it was certified.
     closed_core = state.core
-    newest_core = state.core
-    blocks: dict[int, bytes] = {}
+    replayed = _ReplayedBlocks()
+    height = stored_height
     keeper = CheckpointKeeper(log_id)
-    is_recovered = False
     for offset, step in enumerate(fold_log(state, records), first_offset + 1):
         keeper.take(step, offset)
-        is_recovered |= step.is_recovery
-
-        if step.committed is not None:
-            if is_recovered:  # the log lacks the blocks before this one
-                checkpoint = keeper.last
-                blocks.clear()
-                is_recovered = False
-            blocks[step.committed.height] = encode(step.committed)
-            newest_core = closed_core
+        block = step.committed
+        if block is not None and block.height > stored_height:
+            if block.height > height + 1:  # the log was lost and begun again, so it lacks the blocks before this one
+                replayed = _ReplayedBlocks(start=keeper.last)
+            height = block.height
+            replayed.blocks[height] = encode(block)
+            replayed.states[block.header.state] = encode(closed_core)
         if step.closed is not None:
             closed_core = step.after.core
-
-    return _ReplayedChain(checkpoint, blocks, encode(newest_core))
-
-
-def _load_checkpoint(root: Path, log_id: bytes, start: int) -> Checkpoint:
-    """Return the checkpoint that ``flobc down`` stored for this log."""
-    data = read_regular(root / CHECKPOINT, _MAX_CHECKPOINT_BYTES)
-    with suppress(RemoteProtocolError):
-        checkpoint = None if data is None else decode(Checkpoint, data)
-        if checkpoint is not None and checkpoint.offset >= start and checkpoint.log_id == log_id:
-            return checkpoint
-
-    raise DataError(
-        f"The blocks of the stopped system in {root} cannot be read, because old records of its log were deleted and "
-        f"it was not stopped with flobc down; start it with: flobc up --dir {root}"
-    )
+    return replayed

@@ -239,7 +239,7 @@ def read_configuration(root: Path, given: Given) -> Configuration | None:
     if not changeable_flags or not find_sealed_height(root, get_chain_id(genesis)):
         return None
 
-    # The blocks of a stopped system are computed from its log, which needs the code of its plug-in rules.
+    # After a crash, the newest blocks are computed from the log, which needs the code of its plug-in rules.
     allow_stored_code(root, given.get("task"), given.get("attack", ()))
     try:
         with closing(open_chain(root)) as reader:

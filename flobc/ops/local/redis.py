@@ -24,6 +24,7 @@ _SETTINGS = {
     "maxmemory-policy": "noeviction",
     "save": "",
     "rdbcompression": "no",  # models and digests do not get smaller
+    "aof-use-rdb-preamble": "no",  # ``StoredKeys`` reads plain commands of any later server, but not its snapshots
 }
 """Data is stored only in the append-only file. With snapshots too, everything would be written twice."""
 _OPTIONS = [word for name, value in _SETTINGS.items() for word in (f"--{name}", value)]

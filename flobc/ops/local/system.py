@@ -30,10 +30,10 @@ from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.grpc import is_serving
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.chain.local_system_directory import (
-    CHECKPOINT,
     SHARDS_FILE,
     VALIDATORS,
     SystemPlan,
+    find_sealed_height,
     get_process,
     get_server,
     is_served,
@@ -68,13 +68,13 @@ from flobc.ops.local.free_ports import find_free_addresses, find_free_port
 from flobc.ops.local.kafka import start_kafka
 from flobc.ops.local.launcher import HOST, Launch, start_together, stop_processes
 from flobc.ops.local.redis import start_redis
+from flobc.ops.polling import wait_until
 from flobc.preparation.data_shards import build_shards, warn_of_small_shards
 from flobc.preparation.genesis_builder import RequireRoom, list_first_vectors, prepare_chain, state_budget
 from flobc.preparation.member_names import NO_NAMES, GivenNames
 from flobc.preparation.resolve import note_codec_reason
 from flobc.preparation.run_sites import list_sites, name_sites
-from flobc.protocol.encoding import encode
-from flobc.protocol.genesis import validate_admission
+from flobc.protocol.genesis import get_chain_id, validate_admission
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import list_plugin_rules
 from flobc.research.attacks.attacker_builder import fit_attack
@@ -87,6 +87,7 @@ logger = logging.getLogger(__name__)
 LEARNERS = ("trainer", "validator")
 EXPERIMENTAL_TRAINER = "flobc.ops.experimental_trainer"
 START_S = 120.0
+RECORD_S = 3.0
 INVITATION = "invitation"
 """Name of the invitation in a system's directory (``flobc ops member invite``).
 
@@ -326,29 +327,36 @@ def _build_experiment_variables(
 def stop_system(root: Path, say: Say) -> list[str]:
     """Stop all services, then Redis and Kafka; return the names of processes that had to be killed."""
     plan = load_plan(root)
-    if plan.keep_blocks:
-        keep_checkpoint(root, plan)
-    if is_served(root):
-        keep_best(root, plan.ledgers)
-
-    nodes = [get_process(root, role, index) for role, index in reversed(plan.list_nodes())]
+    nodes = list(reversed(plan.list_nodes()))
     say(f"{len(nodes)} services ...")
-    return stop_processes(nodes) + stop_servers(root)
+
+    # The ledgers must record the last block, because later releases read only Redis's files. They need the validators
+    # for its model, so the trainers stop first. The validators may still certify one block after that.
+    killed = stop_processes([get_process(root, *node) for node in nodes if node[0] == "trainer"])
+    if is_served(root):
+        _wait_until_recorded(root, plan.ledgers)
+        keep_best(root, plan.ledgers)
+    killed += stop_processes([get_process(root, *node) for node in nodes if node[0] == "validator"])
+    if is_served(root):
+        _wait_until_recorded(root, plan.ledgers)
+
+    killed += stop_processes([get_process(root, *node) for node in nodes if node[0] not in LEARNERS])
+    return killed + stop_servers(root)
 
 
-def keep_checkpoint(root: Path, plan: SystemPlan) -> None:
-    """Store where the log of a running system begins, because old records were deleted.
+def _wait_until_recorded(root: Path, ledgers: Sequence[str]) -> None:
+    """Wait until a ledger has the newest sealed block. Give up soon, because a quorum may never have sealed it."""
 
-    ``OfflineReader`` reads the chain from there. If no ledger answers, the last checkpoint is kept.
-    """
-    with closing(LedgerClient(plan.ledgers, None, ASKING)) as ledger, suppress(FlobcError):
-        checkpoint = ledger.get_checkpoint()
-        if checkpoint is not None:
-            write_atomically(root / CHECKPOINT, [encode(checkpoint)])
+    def is_recorded() -> bool:
+        head = ledger.get_head()
+        return (0 if head is None else head.height) >= find_sealed_height(root, get_chain_id(load_genesis(root)))
+
+    with closing(LedgerClient(ledgers, None, ASKING)) as ledger, suppress(FlobcError):
+        wait_until(is_recorded, "the last block", RECORD_S)
 
 
 def keep_best(root: Path, ledgers: Sequence[str]) -> None:
-    """Copy the best model from a ledger, because a stopped system is read without Redis (CHAIN-35)."""
+    """Copy the best model from a ledger, so that Redis's files do not have its only copy (CHAIN-35)."""
     try:
         with closing(LedgerClient(ledgers, None, ASKING)) as ledger:
             best = ledger.get_best()

@@ -13,12 +13,12 @@ from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.analysis.delivered_model import choose_height
 from flobc.chain.best_model import find_best
 from flobc.chain.export import export_chain
-from flobc.chain.local_system_directory import CHECKPOINT, save_plan
+from flobc.chain.local_system_directory import save_plan
 from flobc.chain.model_history import SHORTEST_INTERVAL, ModelHistory
 from flobc.chain.readers import open_chain
 from flobc.chain.readers.remote_ledgers import LedgerReader
 from flobc.chain.readers.stopped_system import OfflineReader
-from flobc.chain.rebuild_ledger import rebuild
+from flobc.chain.rebuild_ledger import read_recorded, rebuild
 from flobc.errors import VerificationError
 from flobc.model_export.export import export_folder
 from flobc.model_export.proof import verify_model
@@ -35,7 +35,7 @@ from flobc.protocol.roles.log_checkpoint import CheckpointKeeper
 from flobc_validator.best_model_keeper import BestModelKeeper
 from tests.support.dialogue import Chain
 from tests.support.stepped_chain import SteppedChain, build_ledger_stores
-from tests.support.stopped_system import PLAN, write_partition
+from tests.support.stopped_system import PLAN, write_partition, write_redis
 
 
 def test_the_first_of_equals_stays_until_the_validators_change():
@@ -116,6 +116,7 @@ def test_the_best_model_outlasts_restarts_pruning_a_stop_and_rebuilds(tmp_path):
             best = find_best(reader)
             assert export_folder(reader, tmp_path / "best", best.height)["height"] == 3
 
+            recorded = list(read_recorded(reader))
             rebuilt = build_ledger_stores(stepped.genesis)
             rebuild(reader, rebuilt)
             assert rebuilt.index.get_best() == best
@@ -141,7 +142,7 @@ def test_the_best_model_outlasts_restarts_pruning_a_stop_and_rebuilds(tmp_path):
     (root / "settings.json").write_text("{}")
     save_plan(root, PLAN)
     (root / "genesis").write_bytes(encode(stepped.genesis))
-    (root / CHECKPOINT).write_bytes(encode(keeper.newest))
+    write_redis(root, recorded, keeper.newest)
     log = f"{get_topic_names(stepped.genesis).log}-0"
     write_partition(root / "kafka" / "data", log, chain.log)
     min((root / "kafka" / "data" / log).iterdir()).unlink()

@@ -66,8 +66,9 @@ def test_the_params_in_force_count(root: Path) -> None:
             resolve(given, **stored)
 
 
-def test_a_system_without_a_log_starts_unless_a_plan_may_contradict_the_request(root: Path, capsys) -> None:
+def test_a_system_without_its_blocks_starts_unless_a_plan_may_contradict_the_request(root: Path, capsys) -> None:
     shutil.rmtree(root / "kafka")
+    shutil.rmtree(root / "redis")
     assert up(root, "--sync", "bsp") == 2
     assert "cannot be read now to check --sync" in capsys.readouterr().err
     assert up(root) == 0
