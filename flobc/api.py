@@ -4,11 +4,12 @@ The functions print nothing, and change neither the allocator nor the garbage co
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, nullcontext
 from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.chain.locations import open_segments
 from flobc.chain.round_observers import Observer
 from flobc.chain.verification import VerifyReport, require_chain_id, require_complete
@@ -95,23 +96,24 @@ def run(
         task = None
 
     root = _to_path(directory)
-    if scenario is None:
-        simulation = None
-        resolved_settings, resolved_task = resolve(chosen_values, task, root)
-    else:
-        simulation = load_simulation(scenario, chosen_values, task=task)
-        resolved_settings = simulation.settings
-        resolved_task = simulation.task
+    with nullcontext() if root is None else lock_directory(root):
+        if scenario is None:
+            simulation = None
+            resolved_settings, resolved_task = resolve(chosen_values, task, root)
+        else:
+            simulation = load_simulation(scenario, chosen_values, task=task)
+            resolved_settings = simulation.settings
+            resolved_task = simulation.task
 
-    return run_chain(
-        resolved_settings,
-        resolved_task,
-        is_task_named=task is None,
-        simulation=simulation,
-        directory=root,
-        callbacks=callbacks,
-        observer=observer,
-    )
+        return run_chain(
+            resolved_settings,
+            resolved_task,
+            is_task_named=task is None,
+            simulation=simulation,
+            directory=root,
+            callbacks=callbacks,
+            observer=observer,
+        )
 
 
 @explaining_missing_extras()

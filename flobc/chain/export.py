@@ -97,7 +97,7 @@ def export_chain(
         DataError: The source is damaged.
     """
     require_free(out, force)
-    with writing(out), replace_atomically(out) as file:
+    with writing(out), replace_atomically(out, overwrite=force) as file:
         if readable:
             os.fchmod(file.fileno(), 0o600)
         write_export(reader, file, payloads=payloads, readable=readable, best_model=True, progress=progress)

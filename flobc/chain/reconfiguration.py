@@ -399,7 +399,8 @@ def save_plan_file(path: Path, plan: Plan) -> None:
     data = encode(plan)
     if path.exists() and (not path.is_file() or path.stat().st_size != len(data) or path.read_bytes() != data):
         raise UsageError(f"{path} exists already; choose another --out.")
-    write_atomically(path, [data])
+    if not path.exists():
+        write_atomically(path, [data], overwrite=False)
 
 
 def load_plan_file(path: Path) -> Plan:

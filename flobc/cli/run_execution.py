@@ -4,12 +4,12 @@ import shutil
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from flobc.adapters.filesystem.directory_locks import find_holder, validate_unused
+from flobc.adapters.filesystem.directory_locks import find_holder, list_contents, lock_directory
 from flobc.analysis.convergence import describe_convergence
 from flobc.analysis.directory_commands import find_commands
 from flobc.analysis.idle_updates import describe_idle_updates
@@ -89,6 +89,7 @@ class RunPlan:
         settings: Its resolved parameters.
         task: Its model and data.
         root: Its directory, or None for the next free one in the default place.
+        lock: Holds the lock of ``root``. Closing it releases the directory.
         moves_old_run: Whether ``root`` contains another run, which must be renamed first.
         simulation: Its scenario, if it has one.
     """
@@ -96,6 +97,7 @@ class RunPlan:
     settings: ResolvedSettings
     task: Task
     root: Path | None
+    lock: ExitStack
     moves_old_run: bool = False
     simulation: SimulationSpec | None = None
 
@@ -396,13 +398,16 @@ def describe_privacy(settings: ResolvedSettings, summary: Mapping[str, object]) 
     return f"{readers}; each trainer spent at most epsilon {summary['epsilon']:.4g}"
 
 
-def build_plan(given: Given, scenario: Path | None, root: Path | None, *, anew: bool, console: Console) -> RunPlan:
+def build_plan(
+    given: Given, scenario: Path | None, root: Path | None, lock: ExitStack, *, anew: bool, console: Console
+) -> RunPlan:
     """Return the plan for a new run, or for an existing run that is resumed.
 
     Args:
         given: The parameters that the user gave.
         scenario: The file of ``--scenario``, if any.
         root: The directory of ``--dir``. Without it, the newest run is resumed if it is unfinished and fits.
+        lock: Receives the lock of that directory, before anything in it is read.
         anew: Whether to start a new run even if one could be resumed.
         console: The output for the message that says from which height a run continues.
 
@@ -411,38 +416,36 @@ def build_plan(given: Given, scenario: Path | None, root: Path | None, *, anew: 
         DataError: If the directory cannot be read or written.
         VerificationError: If the stored chain is damaged.
     """
+    if root is not None:
+        check_run_directory(root)
+        lock.enter_context(lock_directory(root))
+
     if scenario is not None:
-        return plan_scenario(load_simulation(scenario, given), root, anew=anew)
+        return plan_scenario(load_simulation(scenario, given), root, lock, anew=anew)
     if root is None:
         settings, task = resolve(given)
-        return RunPlan(settings, task, None if anew else find_unfinished(settings, task, console))
+        return RunPlan(settings, task, None if anew else find_unfinished(settings, task, lock, console), lock)
 
-    check_run_directory(root)
-    validate_unused(root)
     exists = is_run_directory(root)
     settings, task = resolve(given, directory=None if anew else root)
     if not exists:
         validate_room(root)
     elif not anew:
         check_resumable(root, settings, console)
-    return RunPlan(settings, task, root, moves_old_run=exists and anew)
+    return RunPlan(settings, task, root, lock, moves_old_run=exists and anew)
 
 
-def plan_scenario(simulation: SimulationSpec, root: Path | None, *, anew: bool) -> RunPlan:
+def plan_scenario(simulation: SimulationSpec, root: Path | None, lock: ExitStack, *, anew: bool) -> RunPlan:
     """Return the plan for a scenario, which is always a new run.
 
     Raises:
-        UsageError: If the directory is in use, or holds a run that is not to be renamed.
-        DataError: If it cannot be written.
+        UsageError: If the directory holds other files, or a run that is not to be renamed.
     """
     moves_old_run = anew and root is not None and is_run_directory(root)
-    if root is not None:
-        check_run_directory(root)
-        validate_unused(root)
-        if not moves_old_run:
-            validate_no_run(root)
-            validate_room(root)
-    return RunPlan(simulation.settings, simulation.task, root, moves_old_run, simulation)
+    if root is not None and not moves_old_run:
+        validate_no_run(root)
+        validate_room(root)
+    return RunPlan(simulation.settings, simulation.task, root, lock, moves_old_run, simulation)
 
 
 def check_resumable(root: Path, settings: ResolvedSettings, console: Console) -> None:
@@ -464,8 +467,8 @@ def check_resumable(root: Path, settings: ResolvedSettings, console: Console) ->
         console.say(f"Resuming at height {height} of {settings.rounds}.")
 
 
-def find_unfinished(new_settings: ResolvedSettings, task: Task, console: Console) -> Path | None:
-    """Return the directory of the task's newest run if that run can be resumed with ``new_settings``, or else None.
+def find_unfinished(new_settings: ResolvedSettings, task: Task, lock: ExitStack, console: Console) -> Path | None:
+    """Lock and return the directory of the task's newest run if it can be resumed with ``new_settings``, or else None.
 
     The run must be unfinished, have the same settings, not be a scenario, and not be in use by another process.
     """
@@ -488,6 +491,7 @@ def find_unfinished(new_settings: ResolvedSettings, task: Task, console: Console
     if has_other_settings:
         return None
 
+    lock.enter_context(lock_directory(root))
     console.say(f"Resuming the unfinished run in {root}; use --new to start another.")
     return root
 
@@ -496,29 +500,38 @@ def find_unfinished(new_settings: ResolvedSettings, task: Task, console: Console
 def prepare_directory(plan: RunPlan) -> Iterator[tuple[Path, Path | None]]:
     """Yield the run's directory. Also yield the new path of the older run, if that run had to be renamed.
 
-    If the new run fails before it begins, this restores the previous state.
+    If the new run fails before it begins, this restores the previous state. The directory is released at the end.
     """
-    existed = plan.root is not None and plan.root.exists()
     root = plan.root or claim_run(plan.settings.task)
     moved = move_aside(root) if plan.moves_old_run else None
+    was_empty = False
 
     try:
+        if plan.root is None or moved:
+            plan.lock.close()
+            plan.lock.enter_context(lock_directory(root))
+        was_empty = not list_contents(root)
         yield root, moved
     except UsageError:
-        if not existed and is_run_directory(root) and not load_height(root):
-            shutil.rmtree(root)  # the command was wrong and no block exists yet, so there is nothing to keep
+        if was_empty and is_run_directory(root) and not load_height(root):
+            remove_contents(root)  # the command was wrong and no block exists yet, so there is nothing to keep
         raise
     finally:
-        if not is_run_directory(root):
-            undo_directory(root, moved, existed=existed)
+        plan.lock.close()
+        if plan.root is None:
+            with suppress(OSError):  # it is empty only if the run did not begin
+                root.rmdir()
+        if moved and not root.exists():
+            moved.rename(root)
 
 
-def undo_directory(root: Path, moved: Path | None, *, existed: bool) -> None:
-    """Remove the empty directory of a run that did not begin, and move the previous run back."""
-    if root.is_dir() and (moved or not existed) and not any(root.iterdir()):
-        root.rmdir()
-    if moved and not root.exists():
-        moved.rename(root)
+def remove_contents(root: Path) -> None:
+    """Delete everything in a locked directory, except its lock."""
+    for path in list_contents(root):
+        if path.is_dir():
+            shutil.rmtree(path)
+        else:
+            path.unlink()
 
 
 def describe_stop(settings: ResolvedSettings, root: Path) -> str:

@@ -126,7 +126,7 @@ def export_model(
     }
 
     with writing(out):
-        write_atomically(vector_file, [encode_model(model)])
+        write_atomically(vector_file, [encode_model(model)], overwrite=force)  # the first file decides who writes all
         write_atomically(out, [tensors])
         _write_manifest(manifest_file, manifest)
     return manifest

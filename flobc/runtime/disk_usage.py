@@ -17,12 +17,11 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any
 
 from pydantic import TypeAdapter, ValidationError
 
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
-from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.errors import DataError, FlobcError
 from flobc.ports.stores import Usage
 from flobc.ports.telemetry import Meter
@@ -182,18 +181,6 @@ class DiskUsageMonitor:
         elif was_full and not usage.is_full:
             self._full.remove(usage.store)
             logger.info("The store %s has room again: %s used.", usage.store, show_usage(usage))
-
-
-def lock_data_directory(directory: Path, loop: EventLoop) -> IO[str]:
-    """Create a node's data directory, lock it until the returned file is closed, and watch its disk.
-
-    Raises:
-        UsageError: If another process has locked it.
-    """
-    directory.mkdir(parents=True, exist_ok=True)
-    lock = lock_directory(directory)
-    DiskUsageMonitor(loop.metrics, directory).watch(loop)
-    return lock
 
 
 def load_records(directory: Path) -> dict[str, UsageRecord]:

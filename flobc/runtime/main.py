@@ -14,6 +14,7 @@ from pathlib import Path
 
 from pydantic.fields import FieldInfo
 
+from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.adapters.prometheus import Metrics
 from flobc.chain.machine_info import describe_machine
 from flobc.errors import FlobcError, LogLostError, UsageError, VersionError, describe_origin, find_own_code
@@ -70,15 +71,16 @@ def run_service[S: ProgramSettings](
 
     try:
         settings = load_settings(kind, settings_file)
-        before_threads(settings)
+        with lock_directory(settings.data) if isinstance(settings, ServiceSettings) else nullcontext():
+            before_threads(settings)
 
-        set_up_logging(settings.log_level)
-        allow_rules(settings.allow_rules.split(","))
-        keep_freed_memory()
-        skip_last_collection()
+            set_up_logging(settings.log_level)
+            allow_rules(settings.allow_rules.split(","))
+            keep_freed_memory()
+            skip_last_collection()
 
-        with _open_loop(program, settings, open_tracer(program, settings), workers, prepare_worker) as loop:
-            run(settings, loop)
+            with _open_loop(program, settings, open_tracer(program, settings), workers, prepare_worker) as loop:
+                run(settings, loop)
     except LogLostError as error:
         _start_again(program, error)
         return 0

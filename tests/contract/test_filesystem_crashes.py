@@ -15,7 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.adapters.filesystem.atomic_files import remove_unfinished, write_atomically
-from flobc.adapters.filesystem.directory_locks import lock_directory
+from flobc.adapters.filesystem.directory_locks import find_holder, lock_directory
 from flobc.adapters.filesystem.record_log import FileLog, frame_record
 from flobc.adapters.filesystem.stores import FileBlocks, FileModels, FilePayloads, FileSeals
 from flobc.chain.readers import open_chain
@@ -123,6 +123,41 @@ def test_opening_a_run_to_write_sweeps_up_what_a_kill_left(small_run: Path) -> N
 @pytest.fixture
 def small_run(tmp_path: Path) -> Path:
     return small_chain.build_chain(tmp_path / "run", rounds=1)
+
+
+def test_a_lock_leaves_no_trace(tmp_path: Path) -> None:
+    with lock_directory(tmp_path / "a" / "b"):
+        assert find_holder(tmp_path / "a" / "b") == os.getpid()
+    assert not list(tmp_path.iterdir())
+
+    with lock_directory(tmp_path / "run"):
+        (tmp_path / "run").rename(tmp_path / "old")
+    assert list(tmp_path.rglob("*")) == [tmp_path / "old"]
+
+
+def test_a_killed_owner_leaves_no_lock_even_if_its_fork_lives(tmp_path: Path) -> None:
+    code = (
+        "import os, signal, sys; from pathlib import Path\n"
+        "from flobc.adapters.filesystem.directory_locks import lock_directory\n"
+        "lock = lock_directory(Path(sys.argv[1]))\n"
+        "if os.fork(): os.kill(os.getpid(), signal.SIGKILL)\n"
+        "print(flush=True); sys.stdin.read()"
+    )
+    with subprocess.Popen(
+        [sys.executable, "-c", code, str(tmp_path)], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as owner:
+        assert owner.stdout is not None
+        owner.stdout.readline()
+        owner.wait()
+        assert find_holder(tmp_path) is None
+        lock_directory(tmp_path).close()
+
+
+def test_invalid_file_in_the_place_of_the_lock(tmp_path: Path) -> None:
+    (tmp_path / "lock").write_text("the user's notes")
+    with pytest.raises(UsageError, match="is not FLoBC's"):
+        lock_directory(tmp_path)
+    assert (tmp_path / "lock").read_text() == "the user's notes"
 
 
 def test_one_writer_at_a_time(tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import IO
 
-from flobc.errors import DataError
+from flobc.errors import DataError, UsageError
 
 
 def open_regular(path: Path) -> IO[bytes]:
@@ -97,7 +97,7 @@ def open_new(temporary: Path) -> IO[bytes]:
 
 @contextlib.contextmanager
 def replace_atomically(
-    path: Path, *, fsync: bool = True, opener: Callable[[Path], IO[bytes]] = open_new
+    path: Path, *, fsync: bool = True, overwrite: bool = True, opener: Callable[[Path], IO[bytes]] = open_new
 ) -> Iterator[IO[bytes]]:
     """Context manager: open a temporary file, which replaces ``path`` if the ``with`` block succeeds.
 
@@ -107,9 +107,11 @@ def replace_atomically(
         path: The file to create or replace. A missing directory is created.
         fsync: Whether to wait for the disk. Otherwise a power failure may leave a file of the right length with wrong
             contents, so readers must be able to detect that.
+        overwrite: Whether to replace an existing file. If not, only the first of two processes gets the name.
         opener: The function that opens the temporary file for writing, given its path.
 
     Raises:
+        UsageError: If the file exists at the end, and must not be replaced.
         OSError: If the file cannot be written. The temporary file is removed in any case.
     """
     temporary = path.with_name(_name_temporary(path.name))
@@ -119,12 +121,26 @@ def replace_atomically(
             file.flush()
             if fsync:
                 os.fsync(file.fileno())
-            os.replace(temporary, path)
+            if overwrite:
+                os.replace(temporary, path)
+            else:
+                _rename_to_free_name(temporary, path)
         if fsync:
             sync_directory(path.parent)
     except BaseException:
         temporary.unlink(missing_ok=True)
         raise
+
+
+def _rename_to_free_name(temporary: Path, path: Path) -> None:
+    try:
+        os.link(temporary, path)  # unlike a rename, this fails if the name is taken
+    except OSError as error:
+        if os.path.lexists(path):
+            raise UsageError(f"Another process has written {path} meanwhile, so it is left as it is.") from error
+        os.rename(temporary, path)  # the file system has no hard links
+    else:
+        temporary.unlink()
 
 
 def _name_temporary(name: str) -> str:
@@ -142,18 +158,22 @@ def _open_temporary(temporary: Path, opener: Callable[[Path], IO[bytes]]) -> IO[
         return opener(temporary)
 
 
-def write_atomically(path: Path, pieces: Iterable[bytes | memoryview], *, fsync: bool = True) -> None:
+def write_atomically(
+    path: Path, pieces: Iterable[bytes | memoryview], *, fsync: bool = True, overwrite: bool = True
+) -> None:
     """Write a file completely or not at all.
 
     Args:
         path: The file to create or replace. A missing directory is created.
         pieces: Its contents, in order.
         fsync: Whether to wait for the disk; see ``replace_atomically``.
+        overwrite: Whether to replace an existing file.
 
     Raises:
+        UsageError: If the file exists, and must not be replaced.
         OSError: If the file cannot be written.
     """
-    with replace_atomically(path, fsync=fsync) as file:
+    with replace_atomically(path, fsync=fsync, overwrite=overwrite) as file:
         for piece in pieces:
             file.write(piece)
 

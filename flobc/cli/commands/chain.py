@@ -5,15 +5,16 @@ import json
 import shlex
 import sys
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.analysis.contribution_statement import TITLES, describe_range, describe_statement, list_cells, read_statement
 from flobc.chain.annotations import Annotations
-from flobc.chain.archive import ArchiveReport, archive_chain, open_object_store
+from flobc.chain.archive import BUCKET, ArchiveReport, archive_chain, open_object_store
 from flobc.chain.block_checks import read_certified_block
 from flobc.chain.export import export_chain
 from flobc.chain.node_names import read_names
@@ -290,10 +291,11 @@ def report(location: ChainLocation, out: Path | None, console: Console) -> None:
     if out.exists() and not out.is_dir():
         raise UsageError(f"{out} is a file, not a directory; choose another --out.")
 
-    with closing(location.open_with_log()) as reader, show_steps("reading", console) as progress:
-        facts = tuple(list_study_facts(reader, location.read_annotations(reader)))
-        summary = dataclasses.replace(read_summary(reader, root, progress), study_facts=facts)
-    write_chain_report(summary, out, shlex.join(["flobc", "chain", "report", *chain_arguments]))
+    with lock_directory(out):
+        with closing(location.open_with_log()) as reader, show_steps("reading", console) as progress:
+            facts = tuple(list_study_facts(reader, location.read_annotations(reader)))
+            summary = dataclasses.replace(read_summary(reader, root, progress), study_facts=facts)
+        write_chain_report(summary, out, shlex.join(["flobc", "chain", "report", *chain_arguments]))
 
     last_test = next((row.test for row in reversed(summary.blocks) if row.test), {})
     data = {
@@ -366,7 +368,11 @@ def append_to_archive(
     code is 1 if blocks were lost, or will be without a change.
     """
     store = open_object_store(out)
-    with closing(open_source(location, kafka, genesis_path)) as source, show_steps("archiving", console) as progress:
+    with (
+        nullcontext() if out.startswith(BUCKET) else lock_directory(Path(store.name)),
+        closing(open_source(location, kafka, genesis_path)) as source,
+        show_steps("archiving", console) as progress,
+    ):
         report = archive_chain(source, store, payloads=payloads, progress=progress)
 
     for warning in describe_losses(report):

@@ -156,7 +156,7 @@ def merge(files: tuple[Path, ...], out: Path, console: Console) -> None:
 
 def write_json(path: Path, content: object) -> None:
     """Write a file that people can read and edit."""
-    write_atomically(path, [json.dumps(content, indent=2, ensure_ascii=False).encode(), b"\n"])
+    write_atomically(path, [json.dumps(content, indent=2, ensure_ascii=False).encode(), b"\n"], overwrite=False)
 
 
 def build_column_table(encoding: TableEncoding) -> Table:

@@ -65,7 +65,7 @@ def new(
     if out.exists():
         raise UsageError(f"{out} exists already, and a federation is never overwritten; choose another --out.")
     with writing(out):
-        write_atomically(out, [encode_document(federation_file)])
+        write_atomically(out, [encode_document(federation_file)], overwrite=False)
 
     names = [card.name for card in federation_file.first.cards]
     if get_quorum(len(names)) == len(names):

@@ -489,5 +489,5 @@ def predict(model_file: Path, file: Path, out: Path | None, console: Console) ->
     if out is None:
         print(text.getvalue(), end="")
         return
-    write_atomically(out, [text.getvalue().encode()])
+    write_atomically(out, [text.getvalue().encode()], overwrite=False)
     console.answer({}, (("written", out), ("predictions", len(predictions.values))))

@@ -1,6 +1,7 @@
 """``flobc run`` and its options."""
 
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
 from flobc.cli.click_extensions import argument, command, flag, option
@@ -91,6 +92,7 @@ def run(
         run_execution.print_settings(given, scenario, None if new else directory, console)
         return
 
-    plan = run_execution.build_plan(given, scenario, directory, anew=new, console=console)
-    with run_execution.open_run_pages(web, web_port, console) as pages:
-        run_execution.execute(plan, pages, compare_alone, started_s, console)
+    with ExitStack() as lock:
+        plan = run_execution.build_plan(given, scenario, directory, lock, anew=new, console=console)
+        with run_execution.open_run_pages(web, web_port, console) as pages:
+            run_execution.execute(plan, pages, compare_alone, started_s, console)

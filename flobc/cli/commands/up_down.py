@@ -5,6 +5,7 @@ from contextlib import closing
 from dataclasses import asdict
 from pathlib import Path
 
+from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.chain.local_system_directory import (
     SystemPlan,
     find_sealed_height,
@@ -100,42 +101,43 @@ def up(
     if rounds:  # 0 means no end, and no privacy budget can last for that
         given = {**given, "rounds": rounds}
 
-    # An existing system is started again with its stored settings. Otherwise, a new system is created first.
-    if is_run_directory(root):
-        require_same_settings(
-            root,
-            given,
-            ledgers=ledgers,
-            trainers_per_process=trainers_per_process,
-            keep_blocks=keep_blocks,
-            forget_updates=forget_updates,
-            slowdowns=slowdowns,
-        )
-        mark_own(root)  # later commands may run the code that this directory names, without --task
-    else:
-        settings, task = resolve(given, purpose="system")
-        create_system(root, settings, task, ledgers or 1, slowdowns=slowdowns)
-
-    try:
-        plan = start_system(
-            root,
-            ledgers or 1,
-            console.say,
-            trainers_per_process=trainers_per_process or 1,
-            explorer=not no_explorer and has_extra("explorer"),
-            traces=traces,
-            keep_updates=not forget_updates,
-            keep_blocks=keep_blocks or 0,  # 0 keeps all blocks
-            rounds=rounds,
-            slowdowns=slowdowns,
-        )
-    except KeyboardInterrupt:
-        if is_system_directory(root):
-            console.say(
-                "Interrupted; services that were started keep running. Start the others with the same command, "
-                f"or stop all with: flobc down --dir {root}"
+    with lock_directory(root):
+        # An existing system is started again with its stored settings. Otherwise, a new system is created first.
+        if is_run_directory(root):
+            require_same_settings(
+                root,
+                given,
+                ledgers=ledgers,
+                trainers_per_process=trainers_per_process,
+                keep_blocks=keep_blocks,
+                forget_updates=forget_updates,
+                slowdowns=slowdowns,
             )
-        raise
+            mark_own(root)  # later commands may run the code that this directory names, without --task
+        else:
+            settings, task = resolve(given, purpose="system")
+            create_system(root, settings, task, ledgers or 1, slowdowns=slowdowns)
+
+        try:
+            plan = start_system(
+                root,
+                ledgers or 1,
+                console.say,
+                trainers_per_process=trainers_per_process or 1,
+                explorer=not no_explorer and has_extra("explorer"),
+                traces=traces,
+                keep_updates=not forget_updates,
+                keep_blocks=keep_blocks or 0,  # 0 keeps all blocks
+                rounds=rounds,
+                slowdowns=slowdowns,
+            )
+        except KeyboardInterrupt:
+            if is_system_directory(root):
+                console.say(
+                    "Interrupted; services that were started keep running. Start the others with the same command, "
+                    f"or stop all with: flobc down --dir {root}"
+                )
+            raise
     _print_system(root, plan, console)
 
 
@@ -255,8 +257,9 @@ def read_configuration(root: Path, given: Given) -> Configuration | None:
 @system_option(required=True)
 def down(root: Path, console: Console) -> None:
     """Stop a system that flobc up started. Its data stays, and flobc up starts it again."""
-    is_running = any(pid is not None for pid in list_processes(root).values())
-    killed_services = stop_system(root, console.say) if is_running else []
+    with lock_directory(root):
+        is_running = any(pid is not None for pid in list_processes(root).values())
+        killed_services = stop_system(root, console.say) if is_running else []
 
     if not is_running:
         message = f"The system in {root} is not running, so nothing was stopped. Start it with: flobc up --dir {root}"

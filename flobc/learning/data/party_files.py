@@ -1,5 +1,6 @@
 """Read a party's own data from ``.npz`` and ``.csv`` files, and split a data set into one file per party."""
 
+import errno
 import json
 import logging
 import os
@@ -238,9 +239,10 @@ def require_new(out: Path) -> None:
 def new_directory(out: Path) -> Iterator[Path]:
     """Context manager: yield a temporary directory, and rename it to ``out`` after the block.
 
-    If the block fails, the temporary directory is removed.
+    If the block fails, the temporary directory is removed. Of two processes, only the first to finish gets ``out``.
 
     Raises:
+        UsageError: Another process has written to ``out`` meanwhile.
         DataError: The directory cannot be written.
     """
     try:
@@ -251,6 +253,8 @@ def new_directory(out: Path) -> Iterator[Path]:
             yield folder
             os.replace(folder, out)
     except OSError as error:
+        if error.errno in (errno.ENOTEMPTY, errno.EEXIST) and error.filename2 is not None:
+            raise UsageError(f"Another process has written {out} meanwhile, so it is left as it is.") from error
         raise DataError(f"Cannot write {out}: {error.strerror or error}; choose another directory.") from error
 
 

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
+from flobc.adapters.filesystem.directory_locks import list_contents
 from flobc.adapters.filesystem.text_files import load_json_lines
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.kafka import KafkaTopic
@@ -144,7 +145,7 @@ class MeasurementFile:
 
         stored_plan = read_regular(directory / PLAN, _MAX_BYTES)
         if stored_plan is None:
-            if any(path.name != SOURCE for path in directory.iterdir()):
+            if any(path.name != SOURCE for path in list_contents(directory)):
                 raise UsageError(
                     f"The directory {directory} is not empty and does not hold a load test; choose another --out."
                 )

@@ -96,8 +96,8 @@ def run_experiment(
     if executor is None:  # the data of an executor's workers need not be on this machine
         require_data_sets([trial for trial in chosen_trials if not has_trial(directory, trial)])
 
-    store = TrialStore(directory, experiment_file.text)
     with lock_directory(directory):
+        store = TrialStore(directory, experiment_file.text)
         missing_trials = [trial for trial in chosen_trials if store.load(trial) is None]
         observer.on_start(len(chosen_trials), len(missing_trials))
 

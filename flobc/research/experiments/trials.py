@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.atomic_files import remove_unfinished, write_atomically
+from flobc.adapters.filesystem.directory_locks import list_contents
 from flobc.adapters.filesystem.text_files import load_json, load_json_lines
 from flobc.chain.run_directory import settings_to_json
 from flobc.config.yaml_loader import Node, SourceFile, build_data, build_node, merge, write_node
@@ -311,7 +312,7 @@ class TrialStore:
 
     def __init__(self, directory: Path, text: str) -> None:
         directory.mkdir(parents=True, exist_ok=True)
-        if not (directory / SOURCE).is_file() and any(directory.iterdir()):
+        if not (directory / SOURCE).is_file() and list_contents(directory):
             raise UsageError(f"{directory} is not empty and holds no experiment; choose another --out.")
 
         write_atomically(directory / SOURCE, [text.encode()])

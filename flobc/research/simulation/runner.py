@@ -13,7 +13,6 @@ import numpy as np
 
 from flobc.adapters.experiment_trackers import Tracker, open_tracker
 from flobc.adapters.filesystem.atomic_files import write_atomically
-from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads
 from flobc.chain.annotations import SiteNodes
 from flobc.chain.machine_info import describe_machine
@@ -209,7 +208,7 @@ def run_chain(
         is_task_named: Whether the task was given by its name, and not as a Python object. Worker processes and a
             resumed run can load a named task themselves.
         simulation: The scenario from which the settings come, if there is one.
-        directory: Where the run is stored or resumed, or None for a run in memory.
+        directory: Where the run is stored or resumed, or None for a run in memory. The caller has locked it.
         callbacks: Functions that are called after each round with the new row of ``RunResult.history``. If any of
             them returns True, the run ends.
         observer: An object that is notified of each update, round and test.
@@ -253,7 +252,7 @@ def run_trial(
     Args:
         simulation: The scenario with its settings.
         task: The task that the settings are for.
-        directory: Where the chain is stored, or None to keep it in memory.
+        directory: A temporary directory for the chain, or None to keep it in memory.
         observer: An object that is notified of each update, round and test.
         shards: The data, if an earlier trial has loaded it.
         tests_from: The models before this height are not tested, except the first and the last.
@@ -602,10 +601,10 @@ def open_stores(
     *,
     keep_updates: bool = True,
 ) -> Iterator[Stores]:
-    """Open the stores of a run, and lock its directory while they are in use.
+    """Context manager: open the stores of a run.
 
     Args:
-        root: The run's directory, which is created if it is new, or None for stores in memory.
+        root: The run's directory, which the caller has locked, or None for stores in memory.
         settings: The settings to store with the run.
         prepared: The chain. An existing directory must hold the same one.
         scenario: The YAML of a simulation, which always requires a new directory.
@@ -613,7 +612,7 @@ def open_stores(
         keep_updates: Whether stores in memory keep decided updates, as far as they fit into ``KEPT_BYTES``.
 
     Raises:
-        UsageError: If the directory holds a run with another genesis, or is in use.
+        UsageError: If the directory holds a run with another genesis.
     """
     has_noise = prepared.genesis.params.privacy.noise > 0 or settings.task_noise == "secret"
     needs_noise_key = has_noise and scenario is None  # a scenario's noise follows from its seed
@@ -629,24 +628,22 @@ def open_stores(
 
     settings = fit_training(settings, prepared.task)  # store the learning rate that is really used
     settings = note_codec_reason(settings, prepared.settings)
-    root.mkdir(parents=True, exist_ok=True)
-    with lock_directory(root):
-        if scenario is not None or not is_run_directory(root):
-            validate_room(root)
-            save_sites(root, sites)  # before the run exists, because an explorer then reads the sites at once
-            create_run_directory(root, settings, prepared.genesis)
-        else:
-            validate_same_run(root, prepared)
-            if load_settings(root, settings.params) != settings:
-                save_settings(root, settings)
+    if scenario is not None or not is_run_directory(root):
+        validate_room(root)
+        save_sites(root, sites)  # before the run exists, because an explorer then reads the sites at once
+        create_run_directory(root, settings, prepared.genesis)
+    else:
+        validate_same_run(root, prepared)
+        if load_settings(root, settings.params) != settings:
+            save_settings(root, settings)
 
-        mark_own(root)
-        record_machine(root, describe_machine())
-        if scenario is not None:
-            write_atomically(root / SCENARIO, [scenario.encode()])
+    mark_own(root)
+    record_machine(root, describe_machine())
+    if scenario is not None:
+        write_atomically(root / SCENARIO, [scenario.encode()])
 
-        with open_file_stores(root, prepared.genesis) as stores:
-            if scenario is None:
-                yield dataclasses.replace(stores, noise_key=open_noise_key(root) if needs_noise_key else None)
-            else:  # simulations are not resumed, so payloads need not survive a power failure
-                yield dataclasses.replace(stores, payloads=FilePayloads(root / "payloads", fsync=False))
+    with open_file_stores(root, prepared.genesis) as stores:
+        if scenario is None:
+            yield dataclasses.replace(stores, noise_key=open_noise_key(root) if needs_noise_key else None)
+        else:  # simulations are not resumed, so payloads need not survive a power failure
+            yield dataclasses.replace(stores, payloads=FilePayloads(root / "payloads", fsync=False))

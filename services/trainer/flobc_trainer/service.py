@@ -43,7 +43,7 @@ from flobc.protocol.messages import Join, MaskingKey, Presence, Status, UpdateHe
 from flobc.protocol.roles.duty_types import Train
 from flobc.protocol.sync_schemes import is_base_allowed
 from flobc.runtime.chain_metrics import StopHeight, build_fetch_counter, describe_rounds, note_height
-from flobc.runtime.disk_usage import lock_data_directory
+from flobc.runtime.disk_usage import DiskUsageMonitor
 from flobc.runtime.event_loop import EventLoop, open_updates
 from flobc.runtime.participation_monitor import ParticipationMonitor
 from flobc.runtime.settings import TrainerSettings, split_addresses
@@ -108,7 +108,7 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer | 
     _tune_allocator_and_warm_up(genesis)
 
     with contextlib.ExitStack() as cleanup:
-        cleanup.enter_context(lock_data_directory(settings.data, loop))
+        DiskUsageMonitor(loop.metrics, settings.data).watch(loop)
 
         # Connect to the ledgers, from which blocks and models come.
         ledger = LedgerClient(split_addresses(settings.ledgers), settings.build_tls(), reports=loop.connections)

@@ -62,7 +62,7 @@ from flobc.protocol.roles.validator import is_wanted, takes_part
 from flobc.protocol.sync_schemes import get_target
 from flobc.runtime import flood_monitor
 from flobc.runtime.chain_metrics import SHOWN_DIGITS, ChainMetrics, StopHeight, set_initial_chain_metrics
-from flobc.runtime.disk_usage import lock_data_directory
+from flobc.runtime.disk_usage import DiskUsageMonitor
 from flobc.runtime.event_loop import EventLoop, Topics, open_topics
 from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, ISSUES_FILE_NAME, HealthIssues
 from flobc.runtime.log_mismatch import MismatchReport
@@ -112,7 +112,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop, pools: PoolFacto
 
     with ExitStack() as cleanup:
         # Open what the validator stored before this start.
-        cleanup.enter_context(lock_data_directory(settings.data, loop))
+        DiskUsageMonitor(loop.metrics, settings.data).watch(loop)
         stores = open_stores(settings, genesis)
         snapshot_store = Snapshots(settings.data / "snapshot", loop)
         last_snapshot = snapshot_store.load(get_chain_id(genesis))

@@ -9,7 +9,12 @@ import pytest
 
 from flobc import run
 from flobc.adapters.filesystem.directory_locks import lock_directory
+from flobc.chain.export import export_chain
+from flobc.chain.readers import open_chain
+from flobc.cli.examples import FOLDER
 from flobc.cli.main import main
+from flobc.errors import UsageError
+from flobc.learning.data.party_files import new_directory
 from flobc.protocol.versions import PROTOCOL_VERSION
 
 
@@ -274,6 +279,68 @@ def test_invalid_busy_directory(
     with lock_directory(finished):
         assert main(["run", "--dir", str(finished), *options]) == 2
     check_one_sentence(capsys, f"Another process ({os.getpid()}) is using")
+
+
+WRITING_COMMANDS = [
+    "run --task synthetic --dir {busy}",
+    "run --scenario {scenario} --dir {busy}",
+    "up --task synthetic --dir {busy}",
+    "down --dir {busy}",
+    "ops genesis --task synthetic --dir {busy}",
+    "ops continue-chain {run} --out {busy}",
+    "ops scale --trainers 3 --dir {busy}",
+    "ops kafka --dir {busy}",
+    "ops load-test {plan} --out {busy}",
+    "ops load-test {plan} --out out --dir {busy}",
+    "experiment codec --quick --out {busy}",
+    "search-attacks --task synthetic --out {busy}",
+    "chain report {run} --out {busy}",
+    "chain archive {run} --out {busy}",
+]
+
+
+@pytest.mark.parametrize("line", WRITING_COMMANDS)
+def test_invalid_second_writer_of_a_directory(
+    line: str, finished: Path, place: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The first command has only begun, so nothing but its lock shows that the directory is taken."""
+    (place / "scenario.yaml").write_text("run: {task: synthetic}")
+    (place / "plan.yaml").write_bytes((FOLDER / "load" / "release.yaml").read_bytes())
+    with lock_directory(place / "busy"):
+        before = sorted(place.rglob("*"))
+        arguments = line.format(busy="busy", run=finished, scenario="scenario.yaml", plan="plan.yaml").split()
+        assert main(arguments) == 2
+        assert sorted(place.rglob("*")) == before
+    check_one_sentence(capsys, f"Another process ({os.getpid()}) is using")
+
+
+def test_invalid_second_run_of_the_python_api(place: Path) -> None:
+    def run_again(_: object) -> None:
+        with pytest.raises(UsageError, match="Another process"):
+            run(directory=place / "run")
+        refusals.append(True)
+
+    refusals: list[bool] = []
+    run(task="synthetic:examples=200", trainers=2, validators=1, rounds=1, directory=place / "run", callbacks=run_again)
+    assert refusals
+
+
+def test_what_another_process_has_written_meanwhile_is_kept(finished: Path, place: Path) -> None:
+    def write_first(*_: int) -> None:
+        (place / "chain.zip").write_text("first")
+
+    def write_folder_twice() -> None:
+        with new_directory(place / "folder") as second:
+            (second / "file").write_text("second")
+            with new_directory(place / "folder") as first:
+                (first / "file").write_text("first")
+
+    before = list_files(place)
+    with pytest.raises(UsageError, match="Another process has written"):
+        export_chain(open_chain(finished), place / "chain.zip", progress=write_first)
+    with pytest.raises(UsageError, match="Another process has written"):
+        write_folder_twice()
+    assert list_files(place) == before | {place / "chain.zip": b"first", place / "folder" / "file": b"first"}
 
 
 def test_a_failed_new_run_leaves_the_old_one_where_it_was(

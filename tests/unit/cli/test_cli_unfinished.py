@@ -1,5 +1,6 @@
 """Which run ``flobc run`` resumes when no directory is given."""
 
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -23,10 +24,12 @@ def test_a_run_that_this_release_cannot_read_is_no_health_issue(
     genesis = prepare_chain(SETTINGS, get_task(SETTINGS.task)).genesis
     save_genesis_and_settings(root, SETTINGS, genesis)
     (root / "blocks").mkdir(exist_ok=True)
-    assert find_unfinished(SETTINGS, get_task(SETTINGS.task), Console(quiet=False)) == root
+    with ExitStack() as lock:
+        assert find_unfinished(SETTINGS, get_task(SETTINGS.task), lock, Console(quiet=False)) == root
     (root / "genesis").write_bytes((root / "genesis").read_bytes()[:-1])
     capsys.readouterr()
-    assert find_unfinished(SETTINGS, get_task(SETTINGS.task), Console(quiet=False)) is None
+    with ExitStack() as lock:
+        assert find_unfinished(SETTINGS, get_task(SETTINGS.task), lock, Console(quiet=False)) is None
     err = capsys.readouterr().err
     assert str(root) in err
     assert "A new run begins." in err

@@ -1,9 +1,10 @@
 """``flobc ops continue-chain``: a new chain from the last certified model of one that has ended."""
 
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 from time import sleep
 
+from flobc.adapters.filesystem.directory_locks import list_contents, lock_directory
 from flobc.chain.local_system_directory import is_system_directory, load_plan
 from flobc.chain.named_code import require_startable
 from flobc.cli.chain_location import ChainLocation, chain_argument
@@ -43,18 +44,25 @@ def continue_chain(
     if system is not None:
         require_startable(system)
 
-    with closing(location.open()) as reader:
-        continuation = build_continuation(reader)
-    _check_continuation(location, continuation, new_privacy_budget, console)
+    with ExitStack() as locks:
+        if system is not None:
+            locks.enter_context(lock_directory(system))
+        if out is not None:
+            locks.enter_context(lock_directory(out))
+            _require_empty(out)  # again, because another command may have written it before the lock was taken
 
-    if out is not None:
-        write_continuation(out, continuation)
-    if location.release.name is not None:
-        next_step = _continue_release(location.release, continuation, chart)
-    elif system is not None and out is not None:
-        next_step = _continue_system(system, out, continuation, console)
-    else:
-        next_step = f"Start its services with the same keys, empty data directories, and the files in {out}."
+        with closing(location.open()) as reader:
+            continuation = build_continuation(reader)
+        _check_continuation(location, continuation, new_privacy_budget, console)
+
+        if out is not None:
+            write_continuation(out, continuation)
+        if location.release.name is not None:
+            next_step = _continue_release(location.release, continuation, chart)
+        elif system is not None and out is not None:
+            next_step = _continue_system(system, out, continuation, console)
+        else:
+            next_step = f"Start its services with the same keys, empty data directories, and the files in {out}."
 
     chain_id = get_chain_id(continuation.genesis).hex()
     data = {
@@ -73,7 +81,12 @@ def _validate_options(location: ChainLocation, out: Path | None, chart: str | No
         raise UsageError("--chart is only for a release on Kubernetes; leave it out, or give --release NAME.")
     if location.release.name is None and out is None:
         raise UsageError("The new chain needs a directory; give --out DIR.")
-    if out is not None and out.exists() and (not out.is_dir() or any(out.iterdir())):
+    if out is not None:
+        _require_empty(out)
+
+
+def _require_empty(out: Path) -> None:
+    if out.is_file() or list_contents(out):
         raise UsageError(f"{out} exists and is not an empty directory; choose another --out.")
 
 

@@ -3,6 +3,7 @@
 import dataclasses
 from pathlib import Path
 
+from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.chain.influence_bounds import describe_influence
 from flobc.chain.liar_tolerance import describe_liar_tolerance
 from flobc.chain.run_directory import load_genesis, load_settings
@@ -82,16 +83,17 @@ def genesis(
             "rate, because flobc up sets when services stop training; leave it out."
         )
 
-    settings, task = resolve(given, purpose="system")
-    if operator is not None:
-        settings = set_members(settings, operator=read_public_key("--operator", operator))
+    with lock_directory(root):
+        settings, task = resolve(given, purpose="system")
+        if operator is not None:
+            settings = set_members(settings, operator=read_public_key("--operator", operator))
 
-    names = GivenNames(trainer_names or (), validator_names or ())
-    validate_given_names("--trainer-names", names.trainers, settings.trainers)
-    validate_given_names("--validator-names", names.validators, settings.validators)
+        names = GivenNames(trainer_names or (), validator_names or ())
+        validate_given_names("--trainer-names", names.trainers, settings.trainers)
+        validate_given_names("--validator-names", names.validators, settings.validators)
 
-    require_room = None if capacity is None else capacity.require_room
-    create_system(root, settings, task, ledgers=0, names=names, require_room=require_room)
+        require_room = None if capacity is None else capacity.require_room
+        create_system(root, settings, task, ledgers=0, names=names, require_room=require_room)
     _report_chain(settings, root, console)
 
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.chain.local_system_directory import get_server
 from flobc.cli.click_extensions import argument, bundle, command, flag, option, stack
 from flobc.cli.output import Console
@@ -89,9 +90,10 @@ def scale(
     if not wanted_counts:
         raise UsageError("flobc ops scale needs a number of nodes; give --trainers N or --validators N.")
 
-    scaler = build_scaler(target, timeout_s, console)
-    previous_counts = {role: scaler.get_replicas(role) for role in wanted_counts}
-    local_scaler.scale(scaler, wanted_counts, timeout_s)
+    with lock_system(target):
+        scaler = build_scaler(target, timeout_s, console)
+        previous_counts = {role: scaler.get_replicas(role) for role in wanted_counts}
+        local_scaler.scale(scaler, wanted_counts, timeout_s)
 
     shown = "; ".join(
         f"{show_running(new_count, role)}, {previous_counts[role]} before" for role, new_count in wanted_counts.items()
@@ -99,6 +101,11 @@ def scale(
     coverage = find_coverage(target.root, target.release)
     hint = "" if coverage is None else f"Training data: {coverage.describe()}."
     console.answer({"before": previous_counts, "now": wanted_counts}, f"{shown}.", hint=hint)
+
+
+def lock_system(target: ScalingTarget) -> contextlib.AbstractContextManager[object]:
+    """Lock the directory of the system that a command changes. A release has none."""
+    return contextlib.nullcontext() if target.root is None else lock_directory(target.root)
 
 
 def show_running(count: int, role: str) -> str:
@@ -157,7 +164,11 @@ def load_test(
     from flobc.ops.load_test.timetable import describe_time_spent  # noqa: PLC0415
 
     plan = load_load_plan(plan_file)
-    with open_system(plan, target, ledger=ledger, kafka=kafka, keep=keep, console=console) as system:
+    with (
+        lock_directory(out),
+        lock_system(target),
+        open_system(plan, target, ledger=ledger, kafka=kafka, keep=keep, console=console) as system,
+    ):
         run = run_load(plan, system, out, console.say)
 
     finding = describe_finding(plan, run.results).replace("**", "")  # without Markdown's bold type

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.atomic_files import remove_unfinished
-from flobc.adapters.filesystem.directory_locks import lock_directory
+from flobc.adapters.filesystem.directory_locks import list_contents, lock_directory
 from flobc.adapters.filesystem.text_files import load_json
 from flobc.config.attack_notation import AttackSpec
 from flobc.config.parameters import PARAMETERS, Given, read_values, spell
@@ -224,17 +224,17 @@ def run_search(
         raise UsageError("All trainers would attack, so there is no baseline; lower the share of attackers.")
     adversary = _build_adversary(settings, task or get_task(settings.task), options)
 
-    has_files = directory.is_dir() and any(directory.iterdir())
-    if has_files and not (directory / STATE).is_file():
-        raise UsageError(f"{directory} is not empty and holds no search; choose another --out.")
-    state = _State(directory, _compute_digest(chain, adversary, options))
-
     simulator = Simulator(chain.text, task)
-    with lock_directory(directory), closing(Workers(simulator, options.workers or available_cores())) as workers:
+    with lock_directory(directory):
+        if list_contents(directory) and not (directory / STATE).is_file():
+            raise UsageError(f"{directory} is not empty and holds no search; choose another --out.")
         remove_unfinished(directory)
-        search = _Search(adversary, options, settings.seed, state, workers, announce)
-        trials = search.search()
-        findings = search.confirm(_choose_worst(trials))
+        state = _State(directory, _compute_digest(chain, adversary, options))
+
+        with closing(Workers(simulator, options.workers or available_cores())) as workers:
+            search = _Search(adversary, options, settings.seed, state, workers, announce)
+            trials = search.search()
+            findings = search.confirm(_choose_worst(trials))
 
         worst_finding = findings[0]
         write_files(directory, {WORST: simulator.write_scenario(worst_finding.worst.run)})
