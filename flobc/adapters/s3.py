@@ -6,7 +6,6 @@ Endpoint, region and credentials come from the environment, as for every AWS too
 
 import io
 import os
-from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -17,6 +16,7 @@ from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError, ConnectionError, HTTPClientError
 
 from flobc.errors import TransientError, UsageError
+from flobc.ports.remote_file import open_remote_file
 
 SCHEME = "s3://"
 RETRY_S = 5.0
@@ -24,8 +24,6 @@ PIECE_BYTES = 32 << 20
 """Size of an upload's pieces. One is in memory. A store accepts 10,000 of them, so a file has at most 335 GB."""
 BLOCK_BYTES = 4 << 20
 """How much is downloaded at a time."""
-KEPT_BLOCKS = 8
-_BUFFER_BYTES = 1 << 16
 _DEFAULT_REGION = "us-east-1"
 """Signatures contain a region. Other stores than Amazon's usually accept this one."""
 
@@ -74,7 +72,7 @@ class BucketStore:
                 data: bytes = response["Body"].read()
                 return data
 
-        return io.BufferedReader(_RemoteFile(fetch, size_bytes), _BUFFER_BYTES)
+        return open_remote_file(fetch, size_bytes, BLOCK_BYTES)
 
     @contextmanager
     def writing(self, name: str) -> Iterator[IO[bytes]]:
@@ -143,47 +141,3 @@ class _Upload(io.RawIOBase):
         response = self._send(PartNumber=number, Body=bytes(self._waiting[:PIECE_BYTES]))
         self.parts.append({"PartNumber": number, "ETag": response["ETag"]})
         del self._waiting[:PIECE_BYTES]
-
-
-class _RemoteFile(io.RawIOBase):
-    """Reads a remote file in blocks and keeps the last few of them. ``fetch`` returns the bytes from first to last."""
-
-    def __init__(self, fetch: Callable[[int, int], bytes], size_bytes: int) -> None:
-        super().__init__()
-        self._fetch = fetch
-        self._size = size_bytes
-        self._position = 0
-        self._blocks: OrderedDict[int, bytes] = OrderedDict()
-
-    def readable(self) -> bool:
-        return True
-
-    def seekable(self) -> bool:
-        return True
-
-    def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
-        base = {io.SEEK_SET: 0, io.SEEK_CUR: self._position, io.SEEK_END: self._size}[whence]
-        self._position = max(0, base + offset)
-        return self._position
-
-    def tell(self) -> int:
-        return self._position
-
-    def readinto(self, buffer: Any) -> int:
-        if self._position >= self._size:
-            return 0
-
-        number, start = divmod(self._position, BLOCK_BYTES)
-        data = self._get_block(number)[start : start + len(buffer)]
-        buffer[: len(data)] = data
-        self._position += len(data)
-        return len(data)
-
-    def _get_block(self, number: int) -> bytes:
-        if number not in self._blocks:
-            first_byte = number * BLOCK_BYTES
-            self._blocks[number] = self._fetch(first_byte, min(first_byte + BLOCK_BYTES, self._size) - 1)
-            while len(self._blocks) > KEPT_BLOCKS:
-                self._blocks.popitem(last=False)
-        self._blocks.move_to_end(number)
-        return self._blocks[number]

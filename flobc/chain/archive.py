@@ -8,11 +8,12 @@ Its name has the heights of its first and last block, and it begins with the las
 A part ends with the log record that certifies its last block, and contains the checkpoint of this block. The next part
 reads the log from this checkpoint on, so the work depends only on the number of new blocks.
 
+The last part of each call also has the best model so far, if the source keeps it (CHAIN-35).
+
 Parts never change, and each appears as a whole or not at all. So any number of processes may archive the same chain at
 once: at worst, two parts contain the same blocks.
 """
 
-import re
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
@@ -29,8 +30,9 @@ from flobc.chain.readers.export import ExportReader
 from flobc.chain.round_observers import Progress
 from flobc.chain.verify_segments import Segment, get_header_digest
 from flobc.errors import DataError, TransientError, UsageError, VerificationError
-from flobc.ports.object_store import ObjectStore
+from flobc.ports.object_store import PART_NAME, ObjectStore
 from flobc.ports.stores import Payload
+from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import Block, Reconfigurations, compute_header_digest
 from flobc.protocol.certificates import require_quorum
 from flobc.protocol.consensus.state import decode_state
@@ -47,7 +49,6 @@ if TYPE_CHECKING:
 PART_BLOCKS = 1_000
 """Most new blocks in a part. It limits the memory and disk that writing and verifying a part need."""
 BUCKET = "s3://"
-_PART_NAME = re.compile(r"(\d{8,19})-(\d{8,19})\.flobc\.zip")
 
 
 def open_object_store(address: str) -> ObjectStore:
@@ -69,7 +70,7 @@ def is_archive(address: str) -> bool:
     if address.startswith(BUCKET):
         return True
     path = Path(address).expanduser()
-    return path.is_dir() and any(_PART_NAME.fullmatch(item.name) for item in path.iterdir())
+    return path.is_dir() and any(PART_NAME.fullmatch(item.name) for item in path.iterdir())
 
 
 def get_part_name(first: int, height: int) -> str:
@@ -86,7 +87,7 @@ def list_parts(store: ObjectStore) -> list[Segment]:
     """
     parts = []
     for name in store.list_names():
-        match = _PART_NAME.fullmatch(name)
+        match = PART_NAME.fullmatch(name)
         if match:
             parts.append(Segment(first=int(match[1]), height=int(match[2]), open=partial(_open_part, store, name)))
     return parts
@@ -109,7 +110,7 @@ def list_other_files(store: ObjectStore) -> tuple[str, ...]:
         UsageError: The store cannot be listed.
     """
     names = list_files(Path(store.name)) if isinstance(store, FolderStore) else store.list_names()
-    return tuple(f"{store.name}/{name}" for name in names if not _PART_NAME.fullmatch(name))
+    return tuple(f"{store.name}/{name}" for name in names if not PART_NAME.fullmatch(name))
 
 
 @dataclass(frozen=True)
@@ -164,16 +165,17 @@ def archive_chain(
             is_late = _is_late(source, tip.height)
         old_height = tip.height
 
-        # Ledgers keep only recent models, so the newest one is read before the slow work on the blocks.
-        models = _read_newest_model(source) if tip.height < source.height else {}
+        # Ledgers keep only recent models, so these are read before the slow work on the blocks.
+        best = source.read_kept_best()
+        models = _read_newest_and_best(source, best) if tip.height < source.height else {}
 
         part_names = []
         lost_heights = range(0)
         while tip.height < source.height:
-            part = _Part(source, tip, models, payloads=payloads)
+            part = _Part(source, tip, models, best, payloads=payloads)
             name = get_part_name(part.first, part.height)
             with store.writing(name) as file:
-                write_export(part, file, payloads=payloads)
+                write_export(part, file, payloads=payloads, best_model=True)
 
             part_names.append(name)
             lost_heights = lost_heights or part.lost
@@ -218,10 +220,12 @@ def _is_late(source: ChainReader, archived_height: int) -> bool:
     return source.first > 1 and source.height - archived_height > (source.height - source.first + 1) // 2
 
 
-def _read_newest_model(source: ChainReader) -> dict[bytes, Vector]:
-    """Return the newest block's model and the moments of the server optimiser, as far as the source has them."""
+def _read_newest_and_best(source: ChainReader, best: BestModel | None) -> dict[bytes, Vector]:
+    """Return the newest model, its server optimiser's moments and the best model, as far as the source has them."""
     head = source.block(source.height)
-    digests = () if head is None else list_public_vectors(source.genesis.params, head.header)
+    digests = [] if head is None else list(list_public_vectors(source.genesis.params, head.header))
+    if best is not None:
+        digests.append(best.block.header.model)
     models = {digest: source.model(digest) for digest in digests}
     return {digest: vector for digest, vector in models.items() if vector is not None}
 
@@ -238,7 +242,15 @@ class _ArchiveTip:
 class _Part(ChainReader):
     """The source's next blocks after the archive's tip. ``records`` must be read after all blocks, and sets ``end``."""
 
-    def __init__(self, source: ChainReader, tip: _ArchiveTip, models: dict[bytes, Vector], *, payloads: bool) -> None:
+    def __init__(
+        self,
+        source: ChainReader,
+        tip: _ArchiveTip,
+        models: dict[bytes, Vector],
+        best: BestModel | None,
+        *,
+        payloads: bool,
+    ) -> None:
         # The height depends on the checkpoint, so it is set below.
         super().__init__(source.name, source.genesis, height=0, checkpoint=_find_start(source, tip))
         self.study_proof = source.study_proof
@@ -248,6 +260,7 @@ class _Part(ChainReader):
         self._source = source
         self._tip = tip
         self._models = models
+        self._best = best
         self._payloads = payloads
 
         # ``block`` notes what it has handed out, so that ``records`` can compare this with the log.
@@ -258,6 +271,8 @@ class _Part(ChainReader):
         head = self.block(self.height)
         self._wanted_digests = set() if head is None else set(list_public_vectors(self.genesis.params, head.header))
         self._wanted_digests.update(self.genesis.first_vectors[1:])  # an export of any model needs the computed tensors
+        if best is not None and (self.height == source.height or self.first <= best.height < self.height):
+            self._wanted_digests.add(best.block.header.model)
         if self.first == 1:
             self._wanted_digests.add(self.genesis.initial_model)
         elif payloads and self.checkpoint is not None:
@@ -332,8 +347,12 @@ class _Part(ChainReader):
             model = self._tip.part.model(digest)
         return model
 
+    def read_kept_best(self) -> BestModel | None:
+        """Return the unchecked headers of the source's best model, or None."""
+        return self._best
+
     def _open_again(self) -> ChainReader:
-        return _Part(self._source, self._tip, self._models, payloads=self._payloads)
+        return _Part(self._source, self._tip, self._models, self._best, payloads=self._payloads)
 
     def tests(self) -> dict[int, dict[str, float]]:
         """Return the test results by height."""

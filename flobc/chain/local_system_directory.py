@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from flobc.learning.task_api.task import Vector
 
 MARKER = "system.json"
+ARCHIVE = "archive"
+"""Folder with the blocks that the ledgers have archived, if they keep only the newest."""
 _BEST_HEADERS = "best/headers"
 _BEST_MODELS = "best/models"
 _MAX_HEADERS_BYTES = 1 << 28

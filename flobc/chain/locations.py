@@ -8,13 +8,16 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from flobc.adapters.filesystem.object_store import FolderStore
 from flobc.chain.archive import BUCKET, is_archive, list_other_files, list_parts, open_object_store
-from flobc.chain.local_system_directory import is_system_directory
+from flobc.chain.archived_chain import join_archive, open_archive
+from flobc.chain.local_system_directory import ARCHIVE, is_system_directory
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.readers.decryption_keys import attach_decryption_keys
 from flobc.chain.verify_segments import Segment
 from flobc.config.value_types import expand_path
 from flobc.errors import UsageError
+from flobc.ports.object_store import ObjectStore
 
 if TYPE_CHECKING:
     from flobc.adapters.grpc import TlsSettings
@@ -33,10 +36,10 @@ def parse_ledgers(location: str) -> tuple[str, ...]:
 
 
 def open_location(location: str, find_tls: FindTls) -> ChainReader:
-    """Open the chain in a directory, in an export or at ledgers.
+    """Open the chain in a directory, an export or an archive, or at ledgers, with the blocks that were archived.
 
     Raises:
-        UsageError: The location is an archive, or a TLS file cannot be read.
+        UsageError: The location is an empty archive, or a TLS file cannot be read.
         DataError: There is no chain, or its genesis is damaged.
         TransientError: No ledger answers.
     """
@@ -44,12 +47,20 @@ def open_location(location: str, find_tls: FindTls) -> ChainReader:
     if addresses:
         from flobc.chain.readers.remote_ledgers import LedgerReader  # noqa: PLC0415 - loads the clients of servers
 
-        return LedgerReader(addresses, find_tls())
+        return join_archive(LedgerReader(addresses, find_tls()))
+
+    if is_archive(location):
+        return open_archive(_open_store(location))
 
     path = expand_path(location)
     if path.is_dir() and any(path.glob("*.flobc.zip")):
-        raise UsageError(f"{path} is an archive; name one of the files in it. Only flobc verify reads all of them.")
-    return open_chain(path)
+        raise UsageError(f"{path} is a folder with exports; name one of the files in it.")
+    reader = open_chain(path)
+    return join_archive(reader, FolderStore(path / ARCHIVE)) if is_system_directory(path) else reader
+
+
+def _open_store(location: str) -> ObjectStore:
+    return open_object_store(location if location.startswith(BUCKET) else str(expand_path(location)))
 
 
 def open_segments(
@@ -104,7 +115,7 @@ def open_segments(
 
 def _list_archive(location: str) -> list[Segment]:
     """Return the parts of an archive. The first one also names the files beside them."""
-    store = open_object_store(location if location.startswith(BUCKET) else str(expand_path(location)))
+    store = _open_store(location)
     parts = list_parts(store)
     if not parts:
         raise UsageError(f"There is no archive in {location} yet; write one with: flobc chain archive")

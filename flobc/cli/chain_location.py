@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from flobc.chain.annotations import Annotations
+from flobc.chain.archived_chain import join_archive
 from flobc.chain.genesis_file import load_genesis_file
 from flobc.chain.locations import open_location, parse_ledgers
 from flobc.chain.readers import ChainReader, open_chain
@@ -179,7 +180,7 @@ class ChainLocation:
             return self.open()
         from flobc.chain.readers.remote_ledgers import RemoteReader  # noqa: PLC0415
 
-        return RemoteReader(self.addresses, self.read_tls(), self.bundled_kafka)
+        return join_archive(RemoteReader(self.addresses, self.read_tls(), self.bundled_kafka))
 
     @cached_property
     def bundled_kafka(self) -> KafkaSettings | None:

@@ -1,7 +1,11 @@
 """Port: an object store, which keeps whole files by name, such as a folder or a bucket."""
 
+import re
 from contextlib import AbstractContextManager
 from typing import IO, Protocol
+
+PART_NAME = re.compile(r"(\d{8,19})-(\d{8,19})\.flobc\.zip")
+"""The name of a file that is a part of a chain's archive, with the heights of its first and last block."""
 
 
 class ObjectStore(Protocol):

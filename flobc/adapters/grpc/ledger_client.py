@@ -17,6 +17,7 @@ from flobc.adapters.grpc.clients import (
 from flobc.adapters.grpc.connections import Connections, ServerCalls, Timeouts, TlsSettings
 from flobc.adapters.grpc.generated import ledger_pb2
 from flobc.adapters.grpc.hedged_requests import ask, ask_all
+from flobc.adapters.grpc.ledger_archive import LedgerArchive
 from flobc.adapters.grpc.merged_streams import MergedStreams
 from flobc.adapters.grpc.resumable_downloads import decode_answer, download_object, ignore_piece
 from flobc.adapters.grpc.step_announcements import StepAnnouncements
@@ -313,6 +314,10 @@ class LedgerClient:
 
         checkpoints = ask_all(self._servers, "a checkpoint", attempt).values()
         return max(checkpoints, key=lambda checkpoint: checkpoint.height, default=None)
+
+    def get_archive(self) -> LedgerArchive:
+        """Return the ledgers' archive, which may be empty. It uses this client's connections."""
+        return LedgerArchive(self._servers)
 
     def close(self) -> None:
         """Close all connections; a running ``follow`` ends."""

@@ -1,8 +1,9 @@
 """A ledger's gRPC server: the service Ledger of proto/flobc/v1. It works with any implementation of the stores."""
 
 import asyncio
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+import os
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, NoReturn
 
@@ -15,6 +16,7 @@ from flobc.adapters.grpc.servers import ServiceServer
 from flobc.adapters.grpc.servicers import EncodedCheckpoints, GetCheckpoint
 from flobc.adapters.grpc.step_relay import StepRelay
 from flobc.adapters.grpc.streaming import (
+    ARCHIVE_RANGE_BYTES,
     MAX_ATTACHED_BYTES,
     CertifiedBlocks,
     SharedReads,
@@ -30,8 +32,9 @@ from flobc.adapters.grpc.streaming import (
     send_step,
 )
 from flobc.adapters.grpc.stubs import LEDGER, add_service
-from flobc.errors import DataError, NotFoundError, UsageError
+from flobc.errors import DataError, NotFoundError, TransientError, UsageError
 from flobc.ports.ledger_client import MAX_PAGE, TrainerNotice
+from flobc.ports.object_store import PART_NAME, ObjectStore
 from flobc.ports.step_prefetch import StepPrefetch
 from flobc.ports.stores import BlockStore, Readable, StateStore
 from flobc.ports.telemetry import NO_PEER_REPORTS, NO_TRACES, SILENCE, Meter, PeerReports, Tracer
@@ -77,6 +80,7 @@ class LedgerServicer:
         get_best: GetBest,
         study: bytes | None,
         get_notices: GetNotices,
+        archive: ObjectStore | None,
     ) -> None:
         self._genesis = genesis
         self._encoded_genesis = encode(genesis)
@@ -96,6 +100,7 @@ class LedgerServicer:
         self._checkpoints = EncodedCheckpoints(get_checkpoint)
         self._get_best = get_best
         self._study = study
+        self._archive = archive
 
     @answering
     async def GetHead(
@@ -266,6 +271,42 @@ class LedgerServicer:
         """Stream the proof of the chain's study."""
         await send_object(context, ledger_pb2.GetStudyResponse, require_found(self._study, "a study"), "the study")
 
+    @answering
+    async def ListArchive(self, request: ledger_pb2.ListArchiveRequest, context: grpc.aio.ServicerContext) -> None:
+        """Stream the names of the archive's parts."""
+        names = await run_in_turn(self._list_archive)
+        await send_object(context, ledger_pb2.ListArchiveResponse, "\n".join(names).encode(), "the list")
+
+    @answering
+    async def ReadArchive(
+        self, request: ledger_pb2.ReadArchiveRequest, context: grpc.aio.ServicerContext
+    ) -> ledger_pb2.ReadArchiveResponse:
+        """Answer with a range of a part of the archive. No other file can be read."""
+        if not PART_NAME.fullmatch(request.name):
+            raise UsageError("The request names no part of an archive; send a name that ListArchive gives.")
+        if request.length_bytes > ARCHIVE_RANGE_BYTES:
+            raise UsageError(f"A range has at most {ARCHIVE_RANGE_BYTES} bytes; ask for several.")
+
+        async with hold_memory(request.length_bytes):
+            return await run_in_turn(partial(self._read_archive, request))
+
+    def _list_archive(self) -> list[str]:
+        with self._using_archive() as archive:
+            return require_found(list(filter(PART_NAME.fullmatch, archive.list_names())) or None, "archived blocks")
+
+    def _read_archive(self, request: ledger_pb2.ReadArchiveRequest) -> ledger_pb2.ReadArchiveResponse:
+        with self._using_archive() as archive, archive.open(request.name) as file:
+            size_bytes = file.seek(0, os.SEEK_END)
+            file.seek(min(request.first_byte, size_bytes))
+            return ledger_pb2.ReadArchiveResponse(size_bytes=size_bytes, data=file.read(request.length_bytes))
+
+    @contextmanager
+    def _using_archive(self) -> Iterator[ObjectStore]:
+        try:
+            yield require_found(self._archive, "an archive")
+        except UsageError as error:  # the store refuses this ledger, which is no mistake of the client
+            raise TransientError(str(error), delay_s=0.0) from error
+
     async def _read_older_model(self, digest: bytes) -> Vector | None:
         """Return a model when it is this client's turn. A client that leaves cannot stop the computation."""
         await self._older_models.acquire(get_client())
@@ -339,6 +380,7 @@ class LedgerServer(ServiceServer):
         get_best: Returns the headers that name the best model, or None.
         study: The content of the chain's ``study.json``, if it belongs to a study.
         get_notices: Returns the notices about the trainer with a key. It runs on the server's thread.
+        archive: The archive that the ledger writes, or None.
         reports: Learns which clients fill the server.
     """
 
@@ -357,6 +399,7 @@ class LedgerServer(ServiceServer):
         get_best: GetBest = lambda: None,
         study: bytes | None = None,
         get_notices: GetNotices = lambda _: (),
+        archive: ObjectStore | None = None,
         reports: PeerReports = NO_PEER_REPORTS,
     ) -> None:
         super().__init__(LEDGER.full_name, tls, meter, tracer, reports)
@@ -374,6 +417,7 @@ class LedgerServer(ServiceServer):
             get_best=get_best,
             study=study,
             get_notices=get_notices,
+            archive=archive,
         )
 
     def notify(self, height: int) -> None:

@@ -30,6 +30,8 @@ MAX_REQUEST_BYTES = 64 * 1024
 """Longest request. It contains a digest and a few integers, so a server need not buffer more."""
 MAX_CHUNK_BYTES = 1024 * 1024
 """Longest chunk of a payload, equal to Kafka's default limit for a record."""
+ARCHIVE_RANGE_BYTES = 1024 * 1024
+"""Longest range of an archive's part in one answer."""
 MAX_OBJECT_BYTES = 1 << 28
 """Longest state or genesis, and longest block that a server sends."""
 MAX_BLOCK_BYTES = 1 << 26

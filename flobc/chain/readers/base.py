@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from flobc.adapters.filesystem.stores import encode_model
 from flobc.errors import DataError, RemoteProtocolError
+from flobc.ports.object_store import ObjectStore
 from flobc.ports.stores import Payload
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import EMPTY_BODY, Block, CertifiedHeader
@@ -135,6 +136,10 @@ class ChainReader(ABC):
         Values that are not finite are left out. Nobody signs these results, so a study's chain has none (CHAIN-46).
         """
         return {}
+
+    def get_archive(self) -> ObjectStore | None:
+        """Return the archive that this location's servers offer, or None. ``join_archive`` adds its blocks."""
+        return None
 
     def list_files(self) -> Iterable[str]:
         """Return the paths of all files at this location, if it has the layout of an export (CHAIN-41)."""

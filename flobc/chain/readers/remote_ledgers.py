@@ -16,6 +16,7 @@ from flobc.chain.run_directory import load_genesis, require_usable
 from flobc.errors import DataError, TransientError, UsageError
 from flobc.learning.task_api.task import Vector
 from flobc.ports.ledger_client import LedgerPeer, find_reconfiguration
+from flobc.ports.object_store import ObjectStore
 from flobc.ports.stores import Payload
 from flobc.ports.telemetry import NO_PEER_REPORTS, PeerReports
 from flobc.ports.topics import get_topic_names
@@ -127,6 +128,10 @@ class LedgerReader(ChainReader):
     def state(self, digest: bytes) -> bytes | None:
         """Return a core state from the ledger, or None."""
         return self._ledger.get_state(digest)
+
+    def get_archive(self) -> ObjectStore | None:
+        """Return the archive that the ledgers serve, which may be empty."""
+        return self._ledger.get_archive() if isinstance(self._ledger, LedgerClient) else None
 
     @cached_property
     def study_proof(self) -> bytes | None:

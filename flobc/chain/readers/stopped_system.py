@@ -10,15 +10,18 @@ computed from the log. If there is no log, the reader says where its chain ends.
 
 import functools
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 
+from flobc.adapters.filesystem.object_store import FolderStore
 from flobc.adapters.kafka.segment_reader import StoredTopic
 from flobc.adapters.redis.stored_keys import StoredKeys
 from flobc.adapters.redis.stores import RedisBlocks, RedisCheckpoints, RedisModelIndex, RedisStates, get_prefix
 from flobc.adapters.redis.stores import build_stores as build_redis_stores
 from flobc.chain.local_system_directory import (
+    ARCHIVE,
     find_model,
     find_payload,
     find_sealed_height,
@@ -29,11 +32,13 @@ from flobc.chain.local_system_directory import (
 )
 from flobc.chain.model_history import ModelHistory
 from flobc.chain.readers.base import ChainReader, build_start_state
+from flobc.chain.readers.export import ExportReader
 from flobc.chain.readers.kafka_log_and_payloads import TopicPayloads, read_topic
 from flobc.chain.readers.remote_ledgers import SystemReader
 from flobc.chain.run_directory import load_genesis, require_usable
 from flobc.errors import DataError, RemoteProtocolError, TransientError
 from flobc.learning.task_api.task import Vector
+from flobc.ports.object_store import PART_NAME
 from flobc.ports.stores import Payload
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.best_model import BestModel
@@ -83,8 +88,13 @@ class OfflineReader(ChainReader):
             self._open_redis()
         except DataError as error:
             if not self.has_log:
+                self._begin_after_archive()
+            if not self.has_log:
                 raise
             warn_once(f"{error} The blocks are computed from Kafka's files instead.")
+
+        if self.height == 0 and not self.has_log:
+            self._begin_after_archive()
 
         sealed_height = find_sealed_height(root, get_chain_id(self.genesis))
         if self.height < max(sealed_height, 1):
@@ -108,6 +118,21 @@ class OfflineReader(ChainReader):
 
         self._redis = redis
         self.height = height
+
+    def _begin_after_archive(self) -> None:
+        """Without Redis's blocks, begin at the archive's end, after which ledgers delete nothing from the log."""
+        parts = [name for name in FolderStore(self._root / ARCHIVE).list_names() if PART_NAME.fullmatch(name)]
+        if not parts or self._log is None:
+            return
+
+        with closing(ExportReader(self._root / ARCHIVE / parts[-1])) as part:
+            end = part.end
+        if end is not None and end.log_id == self._log.topic_id and end.offset >= self._log.starts()[0]:
+            self._redis = None
+            self.checkpoint = end
+            self.has_log = True
+            self._first = end.height
+            self.height = end.height - 1
 
     def _complete(self, sealed_height: int) -> None:
         """Add the blocks that Redis lacks from the log, or say that they are missing."""

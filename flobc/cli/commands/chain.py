@@ -15,6 +15,7 @@ from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.analysis.contribution_statement import TITLES, describe_range, describe_statement, list_cells, read_statement
 from flobc.chain.annotations import Annotations
 from flobc.chain.archive import BUCKET, ArchiveReport, archive_chain, open_object_store
+from flobc.chain.archived_chain import join_archive
 from flobc.chain.block_checks import read_certified_block
 from flobc.chain.export import export_chain
 from flobc.chain.node_names import read_names
@@ -432,4 +433,4 @@ def open_source(location: ChainLocation, kafka: str | None, genesis_path: Path |
     if settings is None:
         raise UsageError("--kafka is missing; ledgers store blocks, but the chain's log is in Kafka.")
     genesis = None if genesis_path is None else read_genesis(genesis_path)
-    return RemoteReader(location.addresses, location.read_tls(), settings, genesis)
+    return join_archive(RemoteReader(location.addresses, location.read_tls(), settings, genesis))

@@ -246,10 +246,14 @@ def test_the_command_fails_if_blocks_were_lost(
     assert capsys.readouterr().err == ""
 
 
-def test_invalid_other_commands_name_the_parts(root: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_other_commands_read_an_archive_or_a_part(
+    root: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     archive(root, tmp_path, 1, 3)
-    assert main(["status", str(tmp_path)]) == 2
-    assert "is an archive; name one of the files in it" in capsys.readouterr().err
+    archive(root, tmp_path, 1, 5)
+    assert main(["chain", "contribution", str(tmp_path), "--json"]) == 0
+    statement = json.loads(capsys.readouterr().out)
+    assert (statement["first"], statement["last"], statement["missing"]) == (1, 5, [])
     assert main(["chain", "blocks", str(tmp_path / "00000001-00000003.flobc.zip")]) == 0
 
 

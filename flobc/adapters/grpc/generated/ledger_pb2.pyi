@@ -218,3 +218,33 @@ class GetStudyResponse(_message.Message):
     contents: _pieces_pb2.Contents
     piece: bytes
     def __init__(self, contents: _Optional[_Union[_pieces_pb2.Contents, _Mapping]] = ..., piece: _Optional[bytes] = ...) -> None: ...
+
+class ListArchiveRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ListArchiveResponse(_message.Message):
+    __slots__ = ("contents", "piece")
+    CONTENTS_FIELD_NUMBER: _ClassVar[int]
+    PIECE_FIELD_NUMBER: _ClassVar[int]
+    contents: _pieces_pb2.Contents
+    piece: bytes
+    def __init__(self, contents: _Optional[_Union[_pieces_pb2.Contents, _Mapping]] = ..., piece: _Optional[bytes] = ...) -> None: ...
+
+class ReadArchiveRequest(_message.Message):
+    __slots__ = ("name", "first_byte", "length_bytes")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    FIRST_BYTE_FIELD_NUMBER: _ClassVar[int]
+    LENGTH_BYTES_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    first_byte: int
+    length_bytes: int
+    def __init__(self, name: _Optional[str] = ..., first_byte: _Optional[int] = ..., length_bytes: _Optional[int] = ...) -> None: ...
+
+class ReadArchiveResponse(_message.Message):
+    __slots__ = ("size_bytes", "data")
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    size_bytes: int
+    data: bytes
+    def __init__(self, size_bytes: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
