@@ -71,7 +71,7 @@ def compute_kafka_memory(_: Deployment) -> float:
 
 
 def compute_ledger_disk(_: Deployment) -> float:
-    """A ledger's disk: how full the stores were in the last 30 days. All other data is in Redis."""
+    """A ledger's disk: how full the stores were in the last 30 days. Other data is in Redis or the archive."""
     return 10 * MIB
 
 
@@ -111,7 +111,8 @@ The table assumes:
   {sign_from:,} parameters on, `int16` below ([compression](../train/compression.md)). Updates and steps of `int16` take
   7.5 times the bytes of `sign`. A convolutional network with SGD gets `sparse`, which takes fewer;
 - one ledger, which keeps the newest {kept:,} blocks (`FLOBC_KEEP_BLOCKS`). If all blocks are kept, Redis and Kafka's
-  log grow without limit, by {redis_kb:.0f} kB and {log_kb:.0f} kB per block with 7 trainers and 3 validators;
+  log grow without limit, by {redis_kb:.0f} kB and {log_kb:.0f} kB per block with 7 trainers and 3 validators.
+  [The archive](archive.md) grows by about the sum of both, and by up to four models for every 1,000 blocks;
 - Kafka deletes old updates (`kafka.keepUpdates: false` in the chart's values, or `flobc up --forget-updates`);
 - network traffic in both directions, averaged over a round. A node that starts without a model fetches a whole one.
 

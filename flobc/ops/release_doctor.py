@@ -4,6 +4,7 @@ The servers are checked from a ledger's pod, which has their addresses and crede
 let through. So the result is the same for bundled and external servers.
 """
 
+import itertools
 import json
 import re
 from collections.abc import Iterator, Sequence
@@ -29,6 +30,7 @@ from flobc.ops.doctor import (
 )
 from flobc.ops.release_data import find_release_coverage
 from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, ISSUES_FILE_NAME
+from flobc.runtime.resting import RESTING_FILE
 from flobc.text.formatting import show_count
 
 _SERVERS_S = 180.0
@@ -36,6 +38,7 @@ _SERVERS_S = 180.0
 _FILE_S = 30.0
 _THREADS = 8
 """Pods that are asked at once. Each request takes some tenths of a second, mostly in waiting."""
+_PROGRESS = "progress"
 _LOCAL_CHECKS = ("python", "torch")
 """A ledger's image has no torch, and needs none."""
 
@@ -62,17 +65,16 @@ def examine_release(release: Release, rounds: int | None = None) -> Iterator[Che
     yield from check_coverage(coverage, "run more trainers, or divide the data again (`flobc docs kubernetes`)")
 
     rounds = rounds or max((int(workload.environment.get("FLOBC_ROUNDS", 0)) for workload in workloads), default=0)
-    for finding in check_servers(release, workloads, pods, rounds):
-        yield name_release(finding, release, rounds, coverage)
-
     node_pods = [pod for pod in pods if pod.is_running and pod.role in ("trainer", "validator", "ledger")]
     with ThreadPoolExecutor(_THREADS, "flobc-doctor") as threads:
-        findings = [
-            finding
-            for node_findings in threads.map(partial(_check_node, release), node_pods)
-            for finding in node_findings
-        ]
-    yield from dict.fromkeys(findings)  # a lack of rights gives the same finding for every pod
+        node_findings = list(itertools.chain.from_iterable(threads.map(partial(_check_node, release), node_pods)))
+
+    # Only validators know that they rest. To the ledgers, the chain just stands still.
+    rests = any(finding.check == _PROGRESS for finding in node_findings)
+    for finding in check_servers(release, workloads, pods, rounds):
+        if not (rests and finding.check == _PROGRESS):
+            yield name_release(finding, release, rounds, coverage)
+    yield from dict.fromkeys(node_findings)  # a lack of rights gives the same finding for every pod
 
 
 def check_pods(release: Release, workloads: Sequence[Workload], pods: Sequence[Pod]) -> Iterator[CheckResult]:
@@ -181,7 +183,7 @@ def _check_node(release: Release, pod: Pod) -> list[CheckResult]:
     """Return what the service in a pod has reported in its data directory."""
     try:
         # grep puts the name of its file before each line, and says nothing about a missing file.
-        files = " ".join([ISSUES_FILE_NAME, BACKDOORS_FILE_NAME, *WARNING_FILES])
+        files = " ".join([ISSUES_FILE_NAME, BACKDOORS_FILE_NAME, RESTING_FILE, *WARNING_FILES])
         command = ["sh", "-c", f'cd "$FLOBC_DATA" && grep -s "" {files}']
         lines = release.run(pod, command, _FILE_S).stdout.splitlines()
     except FlobcError as error:
@@ -191,6 +193,8 @@ def _check_node(release: Release, pod: Pod) -> list[CheckResult]:
 
 def _describe_line(pod: Pod, prefixed_line: str) -> CheckResult:
     file, _, line = prefixed_line.partition(":")
+    if file == RESTING_FILE:
+        return CheckResult("ok", _PROGRESS, f"the chain rests at block {line}; a change of ratio or rules wakes it")
     if file in WARNING_FILES:
         return CheckResult("warning", pod.name, line)
     return describe_health_issue(line) if file == ISSUES_FILE_NAME else describe_backdoor(pod.name, line)

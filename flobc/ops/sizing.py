@@ -211,7 +211,7 @@ def compute_full_redis_memory(chain: Deployment) -> float:
 
 
 def compute_validator_disk(chain: Deployment) -> float:
-    """A validator's disk: the updates of three rounds, four models, three states of the optimiser, and its steps.
+    """A validator's disk: the updates of three rounds, five models, three states of the optimiser, and its steps.
 
     Above 4 million weights, it has another model, and the updates and steps since its checkpoint: those of 16 rounds,
     or fewer if they are larger than the model and the optimiser's state.
@@ -227,7 +227,7 @@ def compute_validator_disk(chain: Deployment) -> float:
     num_steps = max(FEWEST_STEPS, chain.steps_per_model, journal_rounds) + 1
     steps_bytes = num_steps * chain.step_bytes
 
-    num_models = 4 + chain.late_rounds  # the bases of late updates stay only if updates are scored alone
+    num_models = 5 + chain.late_rounds  # the bases of late updates stay only if updates are scored alone
     if journal_rounds:
         num_models += 1
     models_bytes = num_models * chain.model_bytes + chain.computed_bytes

@@ -374,6 +374,9 @@ class ChainMetrics:
         state: The state from which the service starts. Its block counts as new, because its age is unknown.
         annotations: Names and sites for the notices and the log.
         notices: Receives the notices about trainers after each block. By default, a new object.
+
+    Attributes:
+        has_converged: Whether the blocks that this service has seen show that the model has converged.
     """
 
     def __init__(
@@ -400,6 +403,7 @@ class ChainMetrics:
         self._watch = NoticeWatch(state.params, sites=annotations.sites)
         self._num_names: int | None = None
         self._logged_kinds: set[Kind] = set()
+        self.has_converged = False
         self._convergence_logged_at: int | None = None
         self._stalled_round: StalledRound | None = None
 
@@ -613,6 +617,7 @@ class ChainMetrics:
         Convergence is logged only once for each configuration, because noise can make it end and begin again.
         """
         is_converged = self._watch.find_convergence()
+        self.has_converged = bool(is_converged)
         if is_converged is None:
             return
 

@@ -209,6 +209,7 @@ class ValidatorSettings(ServerSettings, LearnerSettings):
     validators: str = Field(default="", description="gRPC addresses of other validators, or file:PATH that lists them")
     scorers: int = Field(default=1, description="number of processes that score updates", ge=1)
     keep_payloads: bool = Field(default=False, description="also keep settled updates on this node's disk")
+    rest: bool = Field(default=False, description="stop working once the model has converged, until something changes")
     validator_partition: str = Field(
         default="iid", description="how the validation data is split; see --validator-partition of flobc run"
     )
@@ -229,6 +230,15 @@ class LedgerSettings(ServerSettings, RedisAccess, ServiceSettings):
     keep_blocks: int = Field(
         default=0, description="how many of the newest blocks to keep, in Redis and in Kafka's log; 0 keeps all", ge=0
     )
+    archive: str = Field(
+        default="",
+        description="folder or s3://BUCKET/PREFIX to archive blocks in; default with KEEP_BLOCKS: archive in DATA",
+    )
+    archive_payloads: bool = Field(default=False, description="also archive the updates that Kafka still has")
+
+    def find_archive(self) -> str | None:
+        """Return the address of the archive, or None. A ledger that deletes blocks always has one."""
+        return self.archive or (str(self.data / "archive") if self.keep_blocks else None)
 
 
 class ExplorerSettings(ProgramSettings):

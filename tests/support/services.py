@@ -12,6 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from flobc.adapters.filesystem.decryption_key_store import FileReadingKeys, FileSecrets
+from flobc.adapters.filesystem.object_store import FolderStore
 from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryPayloads, MemorySeals
@@ -45,6 +46,7 @@ from flobc.runtime.event_loop import UPDATE_PARTITIONS, EventLoop, Topics
 from flobc.runtime.health_issues import HealthIssues
 from flobc.runtime.log_start_position import Snapshots, find_validator_start
 from flobc.runtime.study_guard import ServiceChain
+from flobc_ledger.archiver import Archiver, ArchiveSource
 from flobc_ledger.pruning import Pruner
 from flobc_ledger.service import LedgerService
 from flobc_trainer.monitors import TrainerMonitors
@@ -141,6 +143,8 @@ class ServiceSimulation:
         self.tracer: Tracer = NO_TRACES
         self.keep_payloads = True
         self.keep_blocks = 0
+        self.keeps_best = False
+        self.rests = False
         self.rounds = 0
         self.pause_height = sys.maxsize
         self.min_interval_ms = 0
@@ -151,11 +155,14 @@ class ServiceSimulation:
         self.followers: dict[int, LightFollower] = {}
         self.trainers: dict[int, Service] = {}
         self.others: list[Service] = []
+        self.archiver: Archiver | None = None
         self.snapshots: dict[int, Snapshots] = {}
         self.fetched: Counter[str] = Counter()
         """How many steps and whole models all trainers have fetched."""
 
         # What survives the restart of a service.
+        self.archive = FolderStore(directory / "ledger-archive")
+        self.archive_issues: list[str | None] = []
         self.broker = MemoryBroker()
         self.open_topics()
         self._validator_models = [self._build_models() for _ in self.prepared.validators]
@@ -258,6 +265,8 @@ class ServiceSimulation:
             keep_payloads=self.keep_payloads,
             rounds=self.rounds,
             reading=reading,
+            best_path=self.directory / f"best-{index}" if self.keeps_best else None,
+            rest_directory=self.directory / f"validator-{index}" if self.rests else None,
         )
 
     def open_reading_stores(self, index: int) -> ReadingStores | None:
@@ -277,12 +286,19 @@ class ServiceSimulation:
         def run(loop: EventLoop) -> None:
             stores = self.stores
             log = self.open_topics().log
-            pruner = Pruner(self.genesis, stores, log, self.ask, self.keep_blocks)
+            archiver = self.open_archiver(loop.stopping) if self.keep_blocks else None
+            self.archiver = archiver
+            pruner = Pruner(self.genesis, stores, log, self.ask, self.keep_blocks, archiver)
             start = loop.wait_for_result("The log", pruner.find_start)
+            start_archiver = (lambda: None) if archiver is None else archiver.start
             if start is not None:
-                LedgerService(log, stores, self.open_models(), pruner, start, loop).run()
+                LedgerService(log, stores, self.open_models(), pruner, start, loop, on_caught_up=start_archiver).run()
 
         self.others.append(Service(run, self.tracer))
+
+    def open_archiver(self, stopping: threading.Event) -> Archiver:
+        source = ArchiveSource(self.genesis, self.stores, self.open_models(), lambda: self.broker.open("log"))
+        return Archiver(source, self.archive, self.keep_blocks, stopping, self.archive_issues.append)
 
     def start_trainer(self, index: int) -> None:
         """Start a trainer, anew or with what it kept."""

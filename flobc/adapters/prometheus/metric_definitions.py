@@ -50,6 +50,7 @@ SERVICE = (
     Metric(
         "flobc_finished", "1 when the chain has all planned blocks or its scripts have finished, so work has stopped."
     ),
+    Metric("flobc_resting", "1 while a validator rests, because the model has converged; absent without FLOBC_REST."),
     Metric(
         "flobc_nodes_hindered", "Nodes of this service that do not take part in the chain; the service's log says why."
     ),

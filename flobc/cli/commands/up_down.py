@@ -68,7 +68,7 @@ _REFUSED = {flag: reason for flag, reason in NOT_FOR_SYSTEMS.items() if flag != 
 @option("--trainers-per-process", whole(1), "number of trainers per process (default: 1)", section=_SERVICES)
 @flag("--no-explorer", "run without the explorer, which shows the chain as web pages", section=_SERVICES)
 @flag("--traces", "write traces to DIR/traces; services that already run are not affected", section=_SERVICES)
-@option("--keep-blocks", whole(1), "keep only this many of the newest blocks (default: all)", section=_SERVICES)
+@option("--keep-blocks", whole(1), "move older blocks than this many to DIR/archive", section=_SERVICES)
 @flag("--forget-updates", "let Kafka delete old updates; old models can then not be recomputed", section=_SERVICES)
 @option(
     "--slowdown",

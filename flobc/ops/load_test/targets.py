@@ -17,6 +17,7 @@ from flobc.chain.local_system_directory import is_system_directory, load_plan
 from flobc.config.parameters import read_values
 from flobc.errors import FlobcError
 from flobc.ops.load_test.backstop import BackstopSwitch, LocalBackstop, ReleaseBackstop, has_backstop
+from flobc.ops.load_test.keeping_awake import keeping_awake
 from flobc.ops.load_test.local_scaler import LocalScaler, ProcessMeter, find_metrics
 from flobc.ops.load_test.node_metrics import OpenMetrics
 from flobc.ops.load_test.plan import LoadPlan, LoadStep
@@ -244,11 +245,12 @@ class RunningRelease(_ExistingSystem):
 
     @contextmanager
     def open(self) -> Iterator[LoadTarget]:
-        """Connect to a ledger and the Kafka of the release."""
+        """Connect to a ledger and the Kafka of the release, and keep its chain from resting."""
         release = self._release
         with ExitStack() as stack:
             ledger = self._ledger or stack.enter_context(release.forward_ledgers()).address
             kafka = stack.enter_context(self.open_kafka())
+            stack.enter_context(keeping_awake(release, self._say))
             yield LoadTarget(
                 scaler=self._scaler,
                 meter=PodMeter(release.cluster, release.namespace, release.name),

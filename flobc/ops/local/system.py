@@ -7,6 +7,7 @@
     DIR/nodes/NAME/                    a node's key, data, log and process number
     DIR/traces/NAME.jsonl              a node's spans, with --traces
     DIR/best/                          the best model at the last stop
+    DIR/archive/                       the older blocks, with --keep-blocks
     DIR/shards.json                    the number of examples in each shard
     DIR/common-examples.npz            the examples that all validators get, if the chain has any
 
@@ -30,6 +31,7 @@ from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.grpc import is_serving
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.chain.local_system_directory import (
+    ARCHIVE,
     SHARDS_FILE,
     VALIDATORS,
     SystemPlan,
@@ -438,6 +440,8 @@ def _build_environment(
             "VALIDATORS": f"{FILE_PREFIX}{root / VALIDATORS}",
             "KEEP_BLOCKS": str(plan.keep_blocks),
         }
+        if plan.keep_blocks:
+            environment["ARCHIVE"] = str(root / ARCHIVE)
     elif role == "explorer":
         environment |= {"LEDGERS": ",".join(plan.ledgers), "LISTEN": plan.explorer, "ROUNDS": str(plan.rounds)}
         if (root / SITE_NODES).exists():

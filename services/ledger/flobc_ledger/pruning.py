@@ -4,6 +4,9 @@ Theory of operation: a ledger stores a checkpoint every few blocks. If it keeps 
 checkpoint marks the beginning. Blocks and states below it are deleted from the store, and the records before it from
 the log. Each step is idempotent, and several ledgers may take it at the same time. A node that reads the log from its
 beginning starts from that checkpoint.
+
+Only archived blocks are deleted (``archiver.py``). So the log always has the records after the archive's end, and a
+ledger that has lost its store continues from there without a gap.
 """
 
 import logging
@@ -12,13 +15,14 @@ import time
 from contextlib import suppress
 
 from flobc.adapters.redis.stores import LedgerStores
-from flobc.errors import DataError, TransientError, UsageError
+from flobc.errors import DataError, FlobcError, TransientError, UsageError
 from flobc.node.retention import PRUNING_STEPS
 from flobc.ports.topics import Topic
 from flobc.protocol.blocks import Header
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc.runtime.log_start_position import Ask, StartPosition, find_start, place_in_log
+from flobc_ledger.archiver import Archiver
 
 SPACING = 128
 """Blocks between two checkpoints of a ledger that keeps all blocks. After a restart, it reads at most twice as many."""
@@ -44,15 +48,25 @@ class Pruner:
         log: The chain's log, whose old records are deleted with the old blocks.
         ask: Returns a validator's newest checkpoint, or None.
         keep_blocks: How many of the newest blocks to keep; 0 keeps all.
+        archiver: Writes the ledger's archive. Without one, all blocks are kept.
     """
 
-    def __init__(self, genesis: Genesis, stores: LedgerStores, log: Topic, ask: Ask, keep_blocks: int = 0) -> None:
+    def __init__(
+        self,
+        genesis: Genesis,
+        stores: LedgerStores,
+        log: Topic,
+        ask: Ask,
+        keep_blocks: int = 0,
+        archiver: Archiver | None = None,
+    ) -> None:
         self._genesis = genesis
         self._stores = stores
         self._log = log
         self._ask = ask
         self._keep_blocks = keep_blocks
-        self._keeps_all_blocks = keep_blocks == 0
+        self._archiver = archiver
+        self._keeps_all_blocks = keep_blocks == 0 or archiver is None
         self._spacing = SPACING if self._keeps_all_blocks else max(1, keep_blocks // PRUNING_STEPS)
 
         self._lock = threading.Lock()
@@ -62,18 +76,30 @@ class Pruner:
     def find_start(self) -> StartPosition:
         """Return where to read the log, so that no block is missing in the store.
 
-        If the log no longer has the block after the store's newest one, the store begins again after the gap.
+        If the log no longer has the block after the store's newest one, the store begins again at the archive's end,
+        or else after the gap.
 
         Raises:
-            TransientError: If Redis or Kafka is unreachable, or no checkpoint within the log is available now.
-            DataError: If there is such a gap, but this ledger keeps all blocks.
+            TransientError: If a server is unreachable, or no checkpoint within the log is available now.
+            DataError: If there is such a gap, but this ledger keeps all blocks and has no archive.
         """
         blocks = self._stores.blocks
         self._place_checkpoints()
 
-        start = find_start(self._genesis, self._log, self._find_stored_checkpoint(blocks.height), self._ask)
+        stored_checkpoint = self._find_stored_checkpoint(blocks.height)
+        stored_offset = 0 if stored_checkpoint is None else stored_checkpoint.offset
+        archived_checkpoint = None
+        archived_best = None
+        if self._archiver is not None and stored_offset < self._log.starts().get(0, 0):
+            archived_checkpoint, archived_best = self._archiver.read_end()
+
+        start = find_start(self._genesis, self._log, archived_checkpoint or stored_checkpoint, self._ask)
         if start.state.height > blocks.height:
             self.skip_to(start.state.head.header)
+        if archived_checkpoint is not None and archived_checkpoint.offset == start.offset:
+            self._stores.checkpoints.put(archived_checkpoint)
+        if archived_best is not None:  # later models are compared with it
+            self._stores.index.put_best(archived_best)
         return start
 
     def skip_to(self, head: Header) -> None:
@@ -82,14 +108,20 @@ class Pruner:
         This is needed when the log no longer has the records between the store's newest block and ``head``.
 
         Raises:
-            DataError: If that would delete blocks of a ledger that keeps all.
+            DataError: If that would delete blocks of a ledger without an archive.
+            FlobcError: If the stored blocks cannot be archived first.
         """
         blocks = self._stores.blocks
-        if blocks.height > 0 and self._keeps_all_blocks:
+        if self._archiver is not None:
+            self._archiver.catch_up()
+        elif blocks.height > 0:
             raise DataError(
                 f"The log no longer has the records after this ledger's newest block, {blocks.height}. Rebuild its "
                 "store from another ledger (flobc ops rebuild-ledger), or archive its blocks and wipe it."
             )
+
+        if blocks.height >= head.height:  # another ledger has done this meanwhile
+            return
 
         logger.warning("The log no longer has blocks %d to %d; the store lacks them.", blocks.height + 1, head.height)
         self._drop_blocks_below(blocks.height + 1)
@@ -130,10 +162,10 @@ class Pruner:
         return height % self._spacing == 0
 
     def take(self, checkpoint: Checkpoint) -> None:
-        """Store a checkpoint, and delete what is older than ``keep_blocks``.
+        """Store a checkpoint, and delete what is archived and older than ``keep_blocks``.
 
         Raises:
-            FlobcError: If Redis or Kafka fails. The next checkpoint deletes what is left.
+            FlobcError: If Redis, Kafka or the archive fails. The next checkpoint deletes what is left.
         """
         checkpoints = self._stores.checkpoints
         with self._lock, self._stores.in_order():
@@ -142,29 +174,43 @@ class Pruner:
             heights = checkpoints.list_heights()
 
             if self._keeps_all_blocks:  # all blocks stay, so checkpoints only shorten a restart
-                for height in heights[:-2]:  # the newest two stay
+                # The newest two stay. If blocks were deleted earlier, readers need the oldest ones too.
+                for height in heights[0 if self._stores.blocks.first <= 1 else READERS_MARGIN + 1 : -2]:
                     checkpoints.drop(height)
                     self._stored_s.pop(height, None)
                 return
 
             newest_expired_height = checkpoint.height - self._keep_blocks
             expired_heights = [height for height in heights if height <= newest_expired_height and self._is_old(height)]
-            if expired_heights:
-                self._begin_at(expired_heights[-1])
+            archived_height = self._read_archived_height() if expired_heights else 0
+            if archived_heights := [height for height in expired_heights if height <= archived_height]:
+                self._begin_at(archived_heights[-1])
 
     def make_room(self) -> bool:
         """Delete the blocks before the second oldest checkpoint, because the store is full.
 
-        Return False if nothing may be deleted: the ledger keeps all blocks, or that checkpoint is missing or too young.
+        Return False if nothing may be deleted: the ledger keeps all blocks, that checkpoint is missing or too young,
+        or the blocks cannot be archived.
         """
         with self._lock:
             heights = [] if self._keeps_all_blocks else self._stores.checkpoints.list_heights()
             if len(heights) < 2 or not self._is_old(heights[1]):
                 return False
 
+            try:
+                if self._archiver is not None and self._read_archived_height() < heights[1]:
+                    self._archiver.catch_up()
+                if self._read_archived_height() < heights[1]:
+                    return False
+            except FlobcError:  # the archiver's thread reports why
+                return False
+
             logger.warning("The store is full; deleting the blocks before %d.", heights[1])
             self._begin_at(heights[1])
             return True
+
+    def _read_archived_height(self) -> int:
+        return 0 if self._archiver is None else self._archiver.read_height()
 
     def _is_old(self, height: int) -> bool:
         return time.monotonic() - self._stored_s.get(height, self._begun_s) >= MIN_AGE_S

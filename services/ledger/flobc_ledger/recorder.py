@@ -62,8 +62,8 @@ class Recorder:
     A ledger that reads the log from the beginning may be behind the store. It deletes no models until it has caught up.
 
     If the store is full, the recorder deletes older models and steps to make room for new blocks. When only the newest
-    model is left, old blocks are deleted. If none may be, blocks and trainers wait until the store gets more memory.
-    Nothing is lost, and the log reports the cause.
+    model is left, old blocks are archived and deleted. If none may be, blocks and trainers wait until the store gets
+    more memory. Nothing is lost, and the log reports the cause.
 
     Args:
         stores: Receive the blocks and their states.
@@ -308,8 +308,8 @@ class Recorder:
 
         self._log_once(
             logging.ERROR,
-            "The store is full, although it keeps only one model. Blocks and trainers wait until Redis gets more "
-            "memory.",
+            "The store is full, although it keeps only one model and no archived blocks that may go. Blocks and "
+            "trainers wait until Redis gets more memory.",
         )
 
 

@@ -3,7 +3,8 @@
 Theory of operation:
 - *In*: the records of the chain's log (Kafka), and steps from validators (gRPC).
 - *State*: the chain's state, computed from the log.
-- *Out*: blocks, states, steps and snapshots to Redis, and over gRPC to trainers, explorers and commands.
+- *Out*: blocks, states, steps and snapshots to Redis, and over gRPC to trainers, explorers and commands. Blocks and the
+  best model to the archive (``archiver.py``).
 - *Why it is safe*: a ledger signs nothing, and every write is idempotent, so several ledgers can share one Redis and
   any write can be retried. After a restart, or if Redis has lost blocks, the ledger continues from a checkpoint in
   Redis (``pruning.py``).
@@ -18,17 +19,20 @@ from pathlib import Path
 
 from flobc.adapters.grpc import BlobClient
 from flobc.adapters.grpc.ledger_server import LedgerServer
-from flobc.adapters.kafka import KafkaSettings, list_volumes
+from flobc.adapters.kafka import KafkaSettings, KafkaTopic, list_volumes
 from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.stores import LedgerStores, build_stores, get_prefix
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
+from flobc.chain.archive import BUCKET, open_object_store
 from flobc.chain.model_history import ModelHistory
 from flobc.errors import FlobcError, LogLostError
 from flobc.node.chain_followers import LiveFollower
 from flobc.node.log_monitor import LogMonitor
 from flobc.node.topic_threads import TopicReader, compute_log_pause_s
+from flobc.ports.object_store import ObjectStore
+from flobc.ports.stores import Usage
 from flobc.ports.telemetry import NO_SPAN, Span, within
-from flobc.ports.topics import Entry, Topic
+from flobc.ports.topics import Entry, Topic, get_topic_names
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import Step
@@ -42,7 +46,7 @@ from flobc.runtime.chain_metrics import (
     build_fetch_counter,
     set_initial_chain_metrics,
 )
-from flobc.runtime.disk_usage import DiskUsageMonitor, measure_redis
+from flobc.runtime.disk_usage import DiskUsageMonitor, measure_disk, measure_redis
 from flobc.runtime.event_loop import EventLoop, open_log
 from flobc.runtime.health_issues import ISSUES_FILE_NAME, HealthIssues
 from flobc.runtime.log_mismatch import MismatchReport
@@ -50,6 +54,7 @@ from flobc.runtime.log_start_position import StartPosition
 from flobc.runtime.settings import LedgerSettings, find_validator_addresses
 from flobc.runtime.study_guard import ServiceChain, load_chain
 from flobc.runtime.tracing import list_trace_ids
+from flobc_ledger.archiver import Archiver, ArchiveSource
 from flobc_ledger.pruning import Pruner, get_readers_checkpoint
 from flobc_ledger.recorder import Recorder, RedisMonitor
 from flobc_ledger.tracing import LedgerTraces
@@ -87,6 +92,8 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
     kafka_settings = settings.build_kafka("ledger")
     redis = RedisClient(settings.build_redis(get_prefix(genesis)), loop.metrics)
     stores = build_stores(redis, genesis)
+    archive_address = settings.find_archive()
+    archive = None if archive_address is None else open_object_store(archive_address)
 
     with ExitStack() as cleanup:
         # Models and their steps are fetched from the validators.
@@ -98,7 +105,7 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
         # Serve the chain. The server starts before Redis and Kafka answer, and reports that it is not ready.
         # ``notices`` holds the warnings about trainers: the service updates them, and the server hands them out.
         notices = CurrentNotices()
-        server = _build_server(chain, stores, models, notices, settings=settings, loop=loop)
+        server = _build_server(chain, stores, models, notices, archive, settings=settings, loop=loop)
         cleanup.callback(server.stop, SERVER_STOP_S)
         address = server.start(settings.listen)
         logger.info("serving the chain on %s", address)
@@ -111,15 +118,22 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
             return  # the loop was stopped while the service waited for Kafka
         cleanup.callback(log.close, STOP_S)
 
+        issues = HealthIssues(loop.metrics, settings.data / ISSUES_FILE_NAME)
+        archiver = None
+        if archive is not None:
+            source = _build_archive_source(chain, stores, models, settings)
+            on_issue = partial(_post_issue, issues, loop)
+            archiver = Archiver(source, archive, settings.keep_blocks, loop.stopping, on_issue)
+            cleanup.callback(archiver.join, SERVER_STOP_S)
+
         # Find out where to continue in the log. The pruner knows this, because it keeps the checkpoints in Redis.
-        pruner = Pruner(genesis, stores, log, validator_client.get_checkpoint, settings.keep_blocks)
+        pruner = Pruner(genesis, stores, log, validator_client.get_checkpoint, settings.keep_blocks, archiver)
         start = loop.wait_for_result(what="The log", attempt=pruner.find_start)
         if start is None:
             return  # the loop was stopped while the service waited for the log
 
         # Record blocks until the loop stops.
-        _watch_stores(disk_monitor, redis, kafka_settings, loop)
-        issues = HealthIssues(loop.metrics, settings.data / ISSUES_FILE_NAME)
+        _watch_stores(disk_monitor, redis, kafka_settings, archive, loop)
         service = LedgerService(
             log=log,
             stores=stores,
@@ -132,7 +146,7 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
             floods_path=settings.data / flood_monitor.FILE_NAME,
             on_step_locked=partial(models.prefetch_step, on_progress=server.relay_step),
             on_recorded=server.notify,
-            on_caught_up=partial(_report_ready, server, loop),
+            on_caught_up=partial(_report_ready, server, archiver, loop),
             on_log_issue=partial(issues.update, f"ledger {address}"),
             on_log_mismatch=MismatchReport(settings.data, loop).restart,
         )
@@ -146,6 +160,7 @@ def _build_server(
     stores: LedgerStores,
     models: ModelHistory,
     notices: CurrentNotices,
+    archive: ObjectStore | None,
     *,
     settings: LedgerSettings,
     loop: EventLoop,
@@ -167,15 +182,32 @@ def _build_server(
         get_best=stores.index.get_best,
         study=chain.proof,
         get_notices=notices.get,
+        archive=archive,
         reports=loop.connections,
     )
     server.set_serving(False)
     return server
 
 
-def _report_ready(server: LedgerServer, loop: EventLoop) -> None:
+def _build_archive_source(
+    chain: ServiceChain, stores: LedgerStores, models: ModelHistory, settings: LedgerSettings
+) -> ArchiveSource:
+    kafka = replace(settings.build_kafka("archive"), fetch_wait_s=0.01)  # a seek waits for the fetch that is under way
+    topics = get_topic_names(chain.genesis)
+    open_records = partial(KafkaTopic, kafka, topics.log)
+    open_updates = partial(KafkaTopic, kafka, topics.updates, is_lossy=True) if settings.archive_payloads else None
+    return ArchiveSource(chain.genesis, stores, models, open_records, open_updates, chain.proof)
+
+
+def _post_issue(issues: HealthIssues, loop: EventLoop, cause: str | None) -> None:
+    loop.scheduler.post(lambda: issues.update("the archive", cause))
+
+
+def _report_ready(server: LedgerServer, archiver: Archiver | None, loop: EventLoop) -> None:
     server.set_serving(True)
     loop.metrics.set("flobc_ready", 1)
+    if archiver is not None:
+        archiver.start()
 
 
 def _check_redis(redis: RedisClient, loop: EventLoop) -> None:
@@ -184,12 +216,29 @@ def _check_redis(redis: RedisClient, loop: EventLoop) -> None:
     loop.metrics.set("flobc_redis_up", 1)
 
 
-def _watch_stores(disk_monitor: DiskUsageMonitor, redis: RedisClient, kafka: KafkaSettings, loop: EventLoop) -> None:
-    """Poll Redis's statistics, and how full the disk, Redis and Kafka's volumes are."""
+def _watch_stores(
+    disk_monitor: DiskUsageMonitor,
+    redis: RedisClient,
+    kafka: KafkaSettings,
+    archive: ObjectStore | None,
+    loop: EventLoop,
+) -> None:
+    """Poll Redis's statistics, and how full the disk, Redis, and the volumes of Kafka and the archive are."""
     RedisMonitor(loop.metrics).watch(redis, loop)
 
     with_short_timeouts = replace(kafka, connect_timeout_s=MEASURE_S, request_timeout_s=MEASURE_S)
-    disk_monitor.watch(loop, lambda: [measure_redis(redis.get_info())], lambda: list_volumes(with_short_timeouts))
+    disk_monitor.watch(
+        loop,
+        lambda: [measure_redis(redis.get_info())],
+        lambda: list_volumes(with_short_timeouts),
+        partial(_measure_archive, archive),
+    )
+
+
+def _measure_archive(archive: ObjectStore | None) -> list[Usage]:
+    if archive is None or archive.name.startswith(BUCKET):
+        return []
+    return [replace(measure_disk(Path(archive.name)), store="archive")]
 
 
 class LedgerService:

@@ -1,4 +1,4 @@
-"""Keeps a study's best model at a validator, for sites that were away when it was made (STUDY-20)."""
+"""Keeps the best model at a validator, for ledgers that lose it or were away when it was made (CHAIN-35)."""
 
 from contextlib import suppress
 from pathlib import Path

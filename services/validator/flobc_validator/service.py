@@ -30,6 +30,7 @@ from flobc.errors import FlobcError, LogLostError, UsageError
 from flobc.host.process_pool import PoolFactory
 from flobc.learning.user_code.plugins import require_rules
 from flobc.learning.user_code.task_code import validate_same_code
+from flobc.learning.user_code.task_names import is_script
 from flobc.node.chain_followers import Environment, LiveFollower
 from flobc.node.log_monitor import LogMonitor
 from flobc.node.payload_transfer import Receiver, is_genuine
@@ -50,7 +51,15 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import Step, take_record
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
-from flobc.protocol.messages import Announcement, Join, Request, UpdateHeader, compute_update_id, encode_record
+from flobc.protocol.messages import (
+    Announcement,
+    Join,
+    Presence,
+    Request,
+    UpdateHeader,
+    compute_update_id,
+    encode_record,
+)
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 from flobc.protocol.roles.optimizer_access import (
@@ -67,6 +76,7 @@ from flobc.runtime.event_loop import EventLoop, Topics, open_topics
 from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, ISSUES_FILE_NAME, HealthIssues
 from flobc.runtime.log_mismatch import MismatchReport
 from flobc.runtime.log_start_position import Snapshot, Snapshots, StartPosition, find_validator_start
+from flobc.runtime.resting import RESTING_FILE, Rest
 from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
 from flobc.runtime.study_guard import ServiceChain, load_chain
 from flobc.runtime.tracing import list_trace_ids
@@ -113,6 +123,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop, pools: PoolFacto
     with ExitStack() as cleanup:
         # Open what the validator stored before this start.
         DiskUsageMonitor(loop.metrics, settings.data).watch(loop)
+        (settings.data / RESTING_FILE).unlink(missing_ok=True)  # a start ends a rest
         stores = open_stores(settings, genesis)
         snapshot_store = Snapshots(settings.data / "snapshot", loop)
         last_snapshot = snapshot_store.load(get_chain_id(genesis))
@@ -270,8 +281,10 @@ def _collect_parts(
         keep_payloads=settings.keep_payloads,
         rounds=settings.rounds,
         reading=reading,
-        best_path=settings.data / "best" if chain.study else None,  # only a study keeps its best model
+        best_path=settings.data / "best",
         floods_path=settings.data / flood_monitor.FILE_NAME,
+        # A script must reach its own end.
+        rest_directory=settings.data if settings.rest and not is_script(chain.genesis.task) else None,
     )
 
 
@@ -467,8 +480,9 @@ class ServiceParts:
         keep_payloads: Whether settled updates stay in ``payloads``.
         rounds: The height at which the validator stops its work; 0 means never.
         reading: The stores for reading keys that change, or None if updates are not encrypted.
-        best_path: The file that names the best model, or None if that model is not kept (STUDY-20).
+        best_path: The file that names the best model, or None if that model is not kept (CHAIN-35).
         floods_path: The file that describes floods of the topics, or None if none is written.
+        rest_directory: The folder for the files of ``Rest``, or None if the validator never rests.
     """
 
     chain: ServiceChain
@@ -486,6 +500,7 @@ class ServiceParts:
     reading: ReadingStores | None = None
     best_path: Path | None = None
     floods_path: Path | None = None
+    rest_directory: Path | None = None
 
 
 class ValidatorService:
@@ -530,6 +545,7 @@ class ValidatorService:
         self._chain_metrics = ChainMetrics(loop.metrics, start.state, parts.chain.annotations)
         self._floods = flood_monitor.FloodMonitor(loop.metrics, loop.scheduler, lambda: self.state, parts.floods_path)
         self._stop_height = StopHeight(loop.metrics, parts.chain.limit_rounds(parts.rounds))
+        self._rest = None if parts.rest_directory is None else Rest(parts.rest_directory, loop.metrics, loop.scheduler)
         self._traces = ValidatorTraces(loop.tracer)
         self._checkpoints = CheckpointKeeper(parts.topics.log.topic_id)
         self._updates_topic_id = parts.topics.updates.topic_id
@@ -649,7 +665,8 @@ class ValidatorService:
         """Start what the validator has to do. The loop calls this after every event.
 
         The node works only after the log is read to its end, the log leads to the round that this validator sealed
-        last, and the stored payloads are checked. It stops working at the stop height, or if a study does not allow it.
+        last, and the stored payloads are checked. It stops working at the stop height, while it rests, or if a study
+        does not allow it.
         """
         if not self._follower.caught_up:  # the rest of the log may show that the work is done
             return
@@ -679,6 +696,8 @@ class ValidatorService:
 
         self._stop_height.note_trainers(state)
         if not self._has_checked_payloads or self._stop_height.is_reached(state.height):
+            return
+        if self._rest is not None and self._rest.is_resting(state, has_converged=self._chain_metrics.has_converged):
             return
         if self._parts.chain.allows_work(state, self._loop.fail):
             self._node.step()
@@ -749,6 +768,8 @@ class ValidatorService:
         Duplicates from several validators are harmless. Requests that the chain would refuse are dropped, because
         anyone could fill the log with them.
         """
+        if isinstance(request, Presence) and self._rest is not None:
+            self._rest.on_presence(self.state, request)
         if isinstance(request, Announcement):  # a trainer that has left cannot repeat it, so the node keeps it
             self._node.on_announcement(request)
             return
@@ -790,6 +811,8 @@ class ValidatorService:
         """Pass a record's effect on the state to all that follow the log, and announce a block that it certified."""
         self._checkpoints.take(step, self._follower.offset)
         self._recovery.on_record(step)
+        if self._rest is not None:
+            self._rest.on_record(step)
 
         if step.committed is not None:
             parent = step.before.head

@@ -281,6 +281,7 @@ def test_the_doctor_checks_servers_and_nodes_from_their_pods(
         api.add_pod("trainer", index)
         Path(f"lab-trainer-{index}").mkdir()
     Path("lab-trainer-1/health-issues").write_text("trainer 0a1b: its invitation is used up\n")
+    Path("lab-trainer-0/resting").write_text("3\n")  # a validator's file, but all pods are read alike
     Path("genesis").write_bytes(encode(stores.genesis))
     ledger = "{}:{}".format(*api.ports["lab-ledger-0", 7000])
 
@@ -295,6 +296,7 @@ def test_the_doctor_checks_servers_and_nodes_from_their_pods(
     levels = {each["check"]: each["level"] for each in findings}
     assert {check for check, level in levels.items() if level == "problem"} == {"Kafka", "Redis", "trainer 0a1b"}
     assert (levels["heads"], levels["trainer pods"], "torch" in levels) == ("ok", "ok", False)
+    assert levels["progress"] == "ok"
     api.refusals["exec"] = 403
     findings = {each["check"]: each for each in ask(capsys, "doctor", *OF_RELEASE)["findings"]}
     assert findings["servers and chain"]["level"] == "warning"

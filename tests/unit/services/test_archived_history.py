@@ -10,13 +10,15 @@ from flobc.chain.readers.remote_ledgers import LedgerReader, RemoteReader
 from flobc.chain.verify_segments import Segment, verify_segments
 from flobc.errors import TransientError
 from flobc.node.retention import PRUNING_STEPS
+from flobc.ports.stores import Payload
+from flobc.protocol.best_model import BestModel
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc_ledger.pruning import get_readers_checkpoint
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.memory_topics import MemoryTopic
 from tests.support.services import ServiceSimulation
 from tests.support.waiting import wait_until
-from tests.unit.services.test_pruning import advance_until_pruned, simulation
+from tests.unit.services.test_pruning import advance_archived, advance_until_pruned, simulation
 
 __all__ = ["simulation"]
 KEPT, ARCHIVED = 48, 30
@@ -33,6 +35,9 @@ class PrunedPeer(MemoryLedgerPeer):
         simulation = self._simulation
         return get_readers_checkpoint(simulation.stores)
 
+    def get_best(self) -> BestModel | None:  # type: ignore[override]
+        return self._simulation.index.get_best()
+
 
 class SimulationReader(RemoteReader):
     """Reads the log from memory instead of Kafka, and everything else from a ledger's stores."""
@@ -44,12 +49,16 @@ class SimulationReader(RemoteReader):
     def _open_log(self) -> MemoryTopic:  # type: ignore[override]
         return self._simulation.broker.open("log")
 
+    def payload(self, update: bytes) -> Payload | None:
+        return self._simulation.validator_payloads[0].get(update)
+
     def close(self) -> None:
         LedgerReader.close(self)
 
 
 def prune_and_stop(simulation: ServiceSimulation) -> None:
     """Advance until the ledger first deletes blocks. Then stop all services, so that nothing is added or deleted."""
+    advance_archived(simulation, KEPT)
     simulation.advance_to(KEPT + KEPT // PRUNING_STEPS + 1)
     wait_until(lambda: simulation.blocks.first > 1, "the deletion of old blocks")
     simulation.stop()

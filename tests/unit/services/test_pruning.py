@@ -1,8 +1,10 @@
 """A chain whose ledgers keep only its newest blocks: a node that starts late continues from a checkpoint."""
 
+import shutil
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,7 +15,7 @@ from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import encode
 from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
 from flobc.runtime import log_start_position
-from flobc_ledger import pruning
+from flobc_ledger import archiver, pruning
 from tests.contract.test_block_store import build_chain
 from tests.support.dialogue import build_joint_params
 from tests.support.memory_stores import MemoryCheckpoints
@@ -31,6 +33,8 @@ FIRST = ROUNDS - 1 - KEPT
 def simulation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ServiceSimulation]:
     """A paused chain. Without a minimum age, a running one would delete what a delayed thread still has to read."""
     monkeypatch.setattr(pruning, "MIN_AGE_S", 0.0)
+    monkeypatch.setattr(archiver, "PAUSE_S", 0.01)
+    monkeypatch.setattr(archiver, "POLL_S", 0.01)
     monkeypatch.setattr(log_start_position, "INTERVAL_MS", 0)
     params = build_joint_params("bsp", round_timeout_ms=4_000)
     made = ServiceSimulation(
@@ -47,7 +51,14 @@ def get_start(simulation: ServiceSimulation) -> int:
     return simulation.broker.open("log").starts()[0]
 
 
+def advance_archived(simulation: ServiceSimulation, height: int) -> None:
+    """Advance to a height at which a part is due, and wait until the ledger may delete the blocks up to it."""
+    simulation.advance_to(height)
+    wait_until(lambda: simulation.archiver is not None and simulation.archiver.read_height() >= height, "the archive")
+
+
 def advance_until_pruned(simulation: ServiceSimulation) -> None:
+    advance_archived(simulation, ROUNDS - KEPT // 2)
     simulation.advance_to(ROUNDS)
     wait_until(lambda: get_start(simulation) > 0 and simulation.blocks.first >= FIRST, "the deletion of old blocks")
 
@@ -96,13 +107,14 @@ def test_a_validator_that_lost_its_disk_continues_from_a_checkpoint(simulation: 
 
 
 @pytest.mark.slow
-def test_a_ledger_that_lost_its_store_begins_at_a_checkpoint(simulation: ServiceSimulation) -> None:
+def test_a_ledger_that_lost_store_and_archive_begins_at_a_checkpoint(simulation: ServiceSimulation) -> None:
     simulation.start()
     advance_until_pruned(simulation)
     simulation.stop_ledgers()
     for first in list(simulation.trainers):
         simulation.stop_trainers(first)
     simulation.wipe_ledger()
+    shutil.rmtree(simulation.archive.name)
     simulation.start_ledger()
     wait_until(lambda: simulation.blocks.height == ROUNDS, "blocks in the new store")
     wait_until(lambda: bool(simulation.checkpoints.list_heights()), "a checkpoint for readers")
@@ -173,6 +185,7 @@ def test_the_log_stays_whole_while_no_validator_can_start_without_it(
     """After an upgrade, validators may not understand what the earlier release saved."""
     monkeypatch.setattr(simulation, "ask", lambda: None)
     simulation.start()
+    advance_archived(simulation, KEPT)
     simulation.advance_to(ROUNDS)
     wait_until(lambda: simulation.blocks.first > 1, "the deletion of old blocks")
     assert get_start(simulation) == 0
@@ -216,7 +229,10 @@ def test_the_log_keeps_the_records_after_the_validators_checkpoint(
     for offset, block in enumerate(build_chain(3)):
         log.append(b"", b"record")
         checkpoints.append(Checkpoint(block, state.head.header, (), state.core, offset))
-    pruner = pruning.Pruner(simulation.genesis, simulation.stores, log, lambda: checkpoints[validators_offset], 1)
+    whole_archive = Mock(read_height=lambda: len(checkpoints))
+    pruner = pruning.Pruner(
+        simulation.genesis, simulation.stores, log, lambda: checkpoints[validators_offset], 1, whole_archive
+    )
     for checkpoint in checkpoints:
         pruner.take(checkpoint)
     assert get_start(simulation) == start
