@@ -16,6 +16,8 @@ ledgers:
   resources:
     requests: {cpu: 50m, memory: 128Mi}
     limits: {memory: 384Mi}
+archive:
+  storage: 2Gi
 explorer:
   indexSize: 256Mi
   resources:

@@ -2,6 +2,7 @@
 #   helm install flobc charts/flobc -f charts/flobc/values-production.yaml
 # It is sized for up to 20 million parameters (`flobc docs sizing`). Memory requests equal the limits, so that a full node
 # evicts none of its pods. Choose it at the installation, because the number of brokers cannot change later.
+# Its ledgers share a node until you give the archive a bucket (`flobc docs archive`).
 ratio: "6:4"
 trainers:
   minIntervalMs: 0
@@ -16,6 +17,8 @@ ledgers:
   resources:
     requests: {cpu: 250m, memory: 2Gi}
     limits: {memory: 2Gi}
+archive:
+  storage: 100Gi
 explorer:
   resources:
     requests: {memory: 512Mi}

@@ -37,6 +37,9 @@ scaling: helm
 # The block height at which training ends; 0 means never. The finished chain is still served, and a greater number continues
 # the training.
 rounds: 0
+# With `rounds: 0`, let the chain rest once its model has converged, but not before block 100. A change of ratio or rules
+# wakes it, and so does a load test. Scripts never rest, nor does a chain that was created elsewhere.
+rest: true
 
 # The machine learning task and the chain's rules. Task and seed are fixed for the life of a chain.
 chain:
@@ -241,8 +244,8 @@ ledgers:
   replicas: 1
   # gRPC addresses (HOST:PORT) of ledgers outside this release, which trainers and the explorer use as well.
   external: []
-  # How many of the newest blocks to keep, in Redis and in Kafka's log; 0 keeps all, and both then grow without limit. If Redis
-  # is full, fewer are kept. `flobc docs sizing` has the sizes.
+  # How many of the newest blocks to keep, in Redis and in Kafka's log; 0 keeps all, and both then grow without limit. Only
+  # archived blocks are deleted. If Redis is full, fewer are kept. `flobc docs sizing` has the sizes.
   keepBlocks: 20000
   # Autoscaling by CPU usage; requires a metrics server.
   autoscaling:
@@ -292,25 +295,30 @@ ledgers:
     # The annotations of the created account, such as those for an identity at a cloud provider.
     annotations: {}
 
-# A CronJob that archives new blocks before ledgers delete them (`flobc docs archive`).
+# The archive, to which ledgers write blocks and the best model before they delete them (`flobc docs archive`).
 archive:
-  # Whether to create it.
-  enabled: false
-  # The cron schedule, in UTC. It must archive blocks long before `ledgers.keepBlocks` newer ones exist.
-  schedule: "17 * * * *"
-  # The archive: s3://BUCKET/PREFIX, or the name of a PersistentVolumeClaim.
+  # Whether there is one. Without it, ledgers keep all blocks.
+  enabled: true
+  # Where it is: s3://BUCKET/PREFIX, the name of your own PersistentVolumeClaim, or "" for a claim that the chart creates.
   to: ""
+  # The size of the created claim. A block needs about 20 kB with ten nodes, and each 1,000 blocks up to four models.
+  storage: 10Gi
+  # The storage class of the created claim; "" means the cluster's default.
+  storageClassName: ""
+  # The claim's access mode. With ReadWriteOnce, all ledgers run on one node. With ReadWriteMany or a bucket, they spread.
+  accessMode: ReadWriteOnce
   # The URL of the S3 store, such as https://minio.storage:9000; "" means Amazon S3.
   endpoint: ""
   # The Secret with credentials for the S3 store as environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION.
   existingSecret: ""
-  # Also archive updates, so that all models can be recomputed. The archive then needs space for all of them.
+  # Also archive updates, so that all models can be recomputed. The archive then needs space for all of them, and every
+  # client of the ledgers can download them, encrypted as the chain has them.
   payloads: false
-  # Resource requests and limits of the Job.
-  resources:
-    requests: {cpu: 100m, memory: 256Mi}
-    limits: {memory: 1Gi}
-  # The ServiceAccount of the Job.
+  # Deprecated and without effect, because ledgers archive continuously.
+  schedule: ""
+  # Deprecated and without effect; see `ledgers.resources`.
+  resources: {}
+  # The ServiceAccount that may use the bucket. Ledgers run with it, as far as `ledgers.serviceAccount` says nothing else.
   serviceAccount:
     # Your own account; "" to let the chart create one.
     name: ""
@@ -572,7 +580,7 @@ serviceAccount:
   name: ""
   # The annotations of the created accounts.
   annotations: {}
-# Pods that run to completion: hooks, tests and the archive. They ask Istio and Linkerd for a sidecar that ends with them, or for none.
+# Pods that run to completion: hooks and tests. They ask Istio and Linkerd for a sidecar that ends with them, or for none.
 jobs:
   # Additional labels of these pods.
   podLabels: {}

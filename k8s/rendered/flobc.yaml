@@ -99,6 +99,18 @@ spec:
   validationActions: [Deny]
 ---
 apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: flobc-archive
+  labels: {app.kubernetes.io/component: archive, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
+  annotations: {helm.sh/resource-policy: keep, argocd.argoproj.io/sync-options: 'Prune=false,Delete=false'}
+spec:
+  accessModes: [ReadWriteOnce]
+  resources:
+    requests: {storage: 10Gi}
+---
+apiVersion: v1
 kind: Service
 metadata:
   name: flobc-explorer
@@ -592,7 +604,7 @@ spec:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger}
   template:
     metadata:
-      labels: {app.kubernetes.io/component: ledger, app.kubernetes.io/instance: flobc, app.kubernetes.io/name: flobc}
+      labels: {app.kubernetes.io/component: ledger, app.kubernetes.io/instance: flobc, app.kubernetes.io/name: flobc, flobc/archive: volume}
     spec:
       enableServiceLinks: false
       serviceAccountName: flobc-ledger
@@ -604,12 +616,13 @@ spec:
         runAsNonRoot: true
         runAsUser: 10001
         seccompProfile: {type: RuntimeDefault}
-      topologySpreadConstraints:
-      - maxSkew: 1
-        topologyKey: kubernetes.io/hostname
-        whenUnsatisfiable: ScheduleAnyway
-        labelSelector:
-          matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger}
+      affinity:
+        podAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+          - labelSelector:
+              matchLabels: {app.kubernetes.io/component: ledger, app.kubernetes.io/instance: flobc, app.kubernetes.io/name: flobc,
+                flobc/archive: volume}
+            topologyKey: kubernetes.io/hostname
       terminationGracePeriodSeconds: 30
       containers:
       - name: ledger
@@ -625,6 +638,8 @@ spec:
         - {name: FLOBC_GENESIS, value: /chain/genesis}
         - {name: FLOBC_DATA, value: /tmp}
         - {name: FLOBC_KEEP_BLOCKS, value: '20000'}
+        - {name: FLOBC_ARCHIVE, value: /archive/flobc-chain}
+        - {name: FLOBC_ARCHIVE_PAYLOADS, value: 'false'}
         - {name: FLOBC_VALIDATORS, value: 'file:/addresses/validators'}
         - {name: FLOBC_REDIS, value: 'flobc-redis.flobc.svc:6379'}
         ports:
@@ -661,6 +676,7 @@ spec:
         - {name: chain, mountPath: /chain, readOnly: true}
         - {name: addresses, mountPath: /addresses, readOnly: true}
         - {name: tmp, mountPath: /tmp}
+        - {name: archive, mountPath: /archive}
       volumes:
       - name: chain
         configMap:
@@ -671,6 +687,8 @@ spec:
         configMap: {name: flobc-addresses}
       - name: tmp
         emptyDir: {sizeLimit: 1Gi}
+      - name: archive
+        persistentVolumeClaim: {claimName: flobc-archive}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -1497,6 +1515,7 @@ spec:
         - {name: FLOBC_VALIDATORS, value: 'file:/addresses/validators'}
         - {name: FLOBC_SCORERS, value: '1'}
         - {name: FLOBC_KEEP_PAYLOADS, value: 'false'}
+        - {name: FLOBC_REST, value: 'true'}
         ports:
         - {name: grpc, containerPort: 7000}
         - {name: metrics, containerPort: 9100}

@@ -1,6 +1,7 @@
 # No single server: three brokers, two ledgers, and a Redis whose Sentinels name the current master.
 ratio: "6:4"
 ledgers: {replicas: 2}
+archive: {to: "s3://archives/chain", existingSecret: archive}  # with a volume, the ledgers would share a node
 kafka:
   bundled: {replicas: 3}
 redis:

@@ -1,36 +1,39 @@
-{{/* Refuses an archive that could not work, or that would surely lose blocks. */}}
+{{/* Refuses an archive that could not work. */}}
 {{- define "flobc.checkArchive" -}}
 {{- $archive := .Values.archive -}}
 {{- if $archive.enabled -}}
-{{- if not $archive.to -}}
-{{- fail "archive.to is missing, but archive.enabled is true; set it to s3://BUCKET/PREFIX or to the name of a PersistentVolumeClaim." -}}
-{{- end -}}
-{{- if not (and (include "flobc.ledgerAddresses" .) (include "flobc.kafkaAddress" .)) -}}
-{{- fail "archive.enabled needs ledgers and Kafka, but this release has none and names no others; set ledgers.external and kafka.external.address, or archive the chain in the release with its ledgers." -}}
+{{- if and $archive.to (not (include "flobc.hasLedgers" .)) -}}
+{{- fail "archive.to is set, but this release has no ledgers, which write the archive; set it in the release with the ledgers, or run flobc chain archive yourself." -}}
 {{- end -}}
 {{- if and (or $archive.endpoint $archive.existingSecret) (not (hasPrefix "s3://" $archive.to)) -}}
-{{- fail (printf "archive.endpoint and archive.existingSecret are for S3, but archive.to is the volume claim %s; omit them, or set archive.to to s3://BUCKET/PREFIX." $archive.to) -}}
-{{- end -}}
-{{- $every := include "flobc.scheduleMinutes" $archive.schedule | int -}}
-{{- $kept := div (mul (int .Values.ledgers.keepBlocks) (include "flobc.roundTimeoutSeconds" . | int)) 60 | int -}}
-{{- if and $kept (gt (mul 2 $every | int) $kept) -}}
-{{- fail (printf "archive.schedule %q runs every %d minutes, but ledgers keep %d blocks, which are %d minutes at most; archive at least twice in this time, or increase ledgers.keepBlocks." $archive.schedule $every (int .Values.ledgers.keepBlocks) $kept) -}}
+{{- fail "archive.endpoint and archive.existingSecret are for S3, but the archive is on a volume; omit them, or set archive.to to s3://BUCKET/PREFIX." -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 
-{{/* The minutes between two runs of a schedule; 0 for schedules that are not of a common form. */}}
-{{- define "flobc.scheduleMinutes" -}}
-{{- $named := dict "@hourly" 60 "@daily" 1440 "@midnight" 1440 "@weekly" 10080 "@monthly" 43200 -}}
-{{- if hasKey $named . -}}{{ get $named . }}
-{{- else if regexMatch `^\*/[0-9]+( \*){4}$` . -}}{{ regexFind `[0-9]+` . }}
-{{- else if regexMatch `^[0-9]+( \*){4}$` . -}}60
-{{- else if regexMatch `^[0-9]+ \*/[0-9]+( \*){3}$` . -}}{{ mul 60 (splitList "/" . | last | splitList " " | first | int) }}
-{{- else if regexMatch `^[0-9]+ [0-9]+( \*){3}$` . -}}1440
-{{- else if regexMatch `^[0-9]+ [0-9]+ \* \* [0-7]$` . -}}10080
-{{- else if regexMatch `^[0-9]+ [0-9]+ [0-9]+ \* \*$` . -}}43200
-{{- else -}}0
+{{/* The claim that ledgers mount for their archive, or nothing. */}}
+{{- define "flobc.archiveClaim" -}}
+{{- if and .Values.archive.enabled (include "flobc.hasLedgers" .) (not (hasPrefix "s3://" .Values.archive.to)) -}}
+{{- .Values.archive.to | default (printf "%s-archive" (include "flobc.name" .)) -}}
 {{- end -}}
+{{- end -}}
+
+{{/* Whether all ledgers must run on one node, because only one can mount that claim. "yes" or nothing. */}}
+{{- define "flobc.ledgersShareNode" -}}
+{{- if and (include "flobc.archiveClaim" .) (eq .Values.archive.accessMode "ReadWriteOnce") -}}yes{{- end -}}
+{{- end -}}
+
+{{/* The settings with which ledgers archive blocks, and delete old ones. Without an archive, they delete none. */}}
+{{- define "flobc.archiveSettings" -}}
+{{- $archive := .Values.archive -}}
+- {name: FLOBC_KEEP_BLOCKS, value: {{ $archive.enabled | ternary .Values.ledgers.keepBlocks 0 | int | quote }}}
+{{- if $archive.enabled }}
+- {name: FLOBC_ARCHIVE, value: {{ printf "%s/%s" (hasPrefix "s3://" $archive.to | ternary $archive.to "/archive") (include "flobc.chainMap" .) | quote }}}
+- {name: FLOBC_ARCHIVE_PAYLOADS, value: {{ $archive.payloads | quote }}}
+{{- with $archive.endpoint }}
+- {name: AWS_ENDPOINT_URL, value: {{ . | quote }}}
+{{- end }}
+{{- end }}
 {{- end -}}
 
 {{/* The chain's round timeout, in seconds. A round usually ends sooner, but hardly later. */}}

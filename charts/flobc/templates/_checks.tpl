@@ -160,7 +160,7 @@
 {{- define "flobc.checkPods" -}}
 {{- $values := .Values -}}
 {{- $monitoring := $values.monitoring.bundled -}}
-{{- $pods := pick $values "trainers" "validators" "ledgers" "explorer" "genesis" "archive" -}}
+{{- $pods := pick $values "trainers" "validators" "ledgers" "explorer" "genesis" -}}
 {{- $pods = merge $pods (dict "kafka.bundled" $values.kafka.bundled "redis.bundled" $values.redis.bundled) -}}
 {{- $pods = merge $pods (dict "monitoring.bundled.prometheus" $monitoring.prometheus "monitoring.bundled.grafana" $monitoring.grafana) -}}
 {{- range $values.trainers.groups -}}
@@ -177,7 +177,7 @@
 {{- include "flobc.checkLabels" (dict (printf "%s.podLabels" $key) $pod.podLabels) -}}
 {{- end -}}
 {{- include "flobc.checkLabels" (merge (dict "jobs.podLabels" $values.jobs.podLabels) (pick $values "podLabels" "commonLabels")) -}}
-{{- $accounts := dict "serviceAccount" $values.serviceAccount -}}
+{{- $accounts := dict "serviceAccount" $values.serviceAccount "archive.serviceAccount" $values.archive.serviceAccount -}}
 {{- range $key, $pod := $pods -}}
 {{- $_ := set $accounts (printf "%s.serviceAccount" $key) $pod.serviceAccount -}}
 {{- end -}}
@@ -405,7 +405,7 @@
 {{- define "flobc.checkAccess" -}}
 {{- $values := .Values -}}
 {{- $kafka := $values.kafka.external -}}
-{{- $roles := without (include "flobc.roles" . | fromYamlArray) "kafka" "redis" "prometheus" "grafana" "archive" "test" -}}
+{{- $roles := without (include "flobc.roles" . | fromYamlArray) "kafka" "redis" "prometheus" "grafana" "test" -}}
 {{- if and $kafka.saslMechanism (not (hasPrefix "sasl" $kafka.security)) -}}
 {{- fail (printf "kafka.external.saslMechanism is set, but kafka.external.security is %s, which uses no password; set security to sasl_ssl, or omit the mechanism." $kafka.security) -}}
 {{- end -}}

@@ -22,9 +22,6 @@
 - prometheus
 - grafana
 {{- end }}
-{{- if .Values.archive.enabled }}
-- archive
-{{- end }}
 - test
 {{- end -}}
 
@@ -39,9 +36,7 @@
 - {from: ledger, to: redis, port: 6379}
 - {from: ledger, to: validator, port: 7000}
 - {from: explorer, to: ledger, port: 7000}
-- {from: archive, to: kafka, port: 9092}
-- {from: archive, to: ledger, port: 7000}
-- {from: archive, to: store}
+- {from: ledger, to: store}
 - {from: trainer, to: collector}
 - {from: validator, to: collector}
 - {from: ledger, to: collector}
@@ -85,7 +80,7 @@
 {{- $found = $values.ledgers.external -}}
 {{- else if eq .role "collector" -}}
 {{- $found = list $values.tracing.endpoint -}}
-{{- else if and (eq .role "store") (hasPrefix "s3://" $values.archive.to) -}}
+{{- else if and (eq .role "store") $values.archive.enabled (hasPrefix "s3://" $values.archive.to) -}}
 {{- $found = list ($values.archive.endpoint | default "https://s3.amazonaws.com:443") -}}
 {{- if not $values.archive.existingSecret -}}{{- $found = append $found "the cloud's credentials:80" -}}{{- end -}}
 {{- end -}}

@@ -49,8 +49,10 @@ flobc-{{ .role }}:{{ $image.tag | default .root.Chart.AppVersion }}
 {{- /* They run the validators' image, and one of them binds the first validator's volume to its node or zone. */ -}}
 {{- $options = pick $values.validators "nodeSelector" "tolerations" "priorityClassName" "runtimeClassName" -}}
 {{- $options = merge $options (dict "affinity" (pick $values.validators.affinity "nodeAffinity")) $values.jobs -}}
-{{- else if has .role (list "check" "scale" "test" "archive") -}}
-{{- $options = merge (eq .role "archive" | ternary (pick $values.archive "serviceAccount") (dict)) $values.jobs -}}
+{{- else if has .role (list "check" "scale" "test") -}}
+{{- $options = $values.jobs -}}
+{{- else if eq .role "ledger" -}}
+{{- $options = merge (deepCopy $options) (pick $values.archive "serviceAccount") -}}
 {{- end -}}
 {{- with .group -}}
 {{- /* A group's values refine those of its role, as a role's refine those for all pods. */ -}}

@@ -16,7 +16,9 @@ spec:
     matchLabels: {{- include "flobc.selector" $ids | nindent 6 }}
 {{- end }}
 {{- $several := list }}
-{{- if or (gt (int .Values.ledgers.replicas) 1) (and .Values.ledgers.autoscaling.enabled (include "flobc.hasLedgers" .)) }}
+{{- $hasSeveralLedgers := or (gt (int .Values.ledgers.replicas) 1) (and .Values.ledgers.autoscaling.enabled (include "flobc.hasLedgers" .)) }}
+{{- /* Ledgers that share a node can only leave it together, so a budget would block its drain forever. */}}
+{{- if and $hasSeveralLedgers (not (include "flobc.ledgersShareNode" .)) }}
 {{- $several = append $several "ledger" }}
 {{- end }}
 {{- if and .Values.explorer.enabled (gt (int .Values.explorer.replicas) 1) }}

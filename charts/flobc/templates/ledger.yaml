@@ -29,8 +29,16 @@ spec:
   selector:
     matchLabels: {{- include "flobc.selector" $ids | nindent 6 }}
   template:
+    {{- if include "flobc.ledgersShareNode" . }}
+    {{- /* The first such pod may run anywhere. Ledgers without this label, as before an upgrade, attract none. */}}
+    {{- $label := dict "flobc/archive" "volume" }}
+    {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (merge (include "flobc.selector" $ids | fromYaml) $label)) }}
+    {{- $affinity := dict "podAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" (list $term)) }}
+    {{- include "flobc.pod" (merge (dict "podLabels" $label "affinity" $affinity) $ids) | nindent 4 }}
+    {{- else }}
     {{- include "flobc.pod" $ids | nindent 4 }}
       {{- include "flobc.spread" $ids | nindent 6 }}
+    {{- end }}
       terminationGracePeriodSeconds: 30 # shutdown takes at most 13 s
       {{- with include "flobc.codeContainer" $ids }}
       initContainers: {{- . | nindent 8 }}
@@ -44,12 +52,16 @@ spec:
             {{- include "flobc.settings" $ids | nindent 12 }}
             - {name: FLOBC_GENESIS, value: /chain/genesis}
             - {name: FLOBC_DATA, value: /tmp}
-            - {name: FLOBC_KEEP_BLOCKS, value: {{ .Values.ledgers.keepBlocks | int | quote }}}
+            {{- include "flobc.archiveSettings" . | nindent 12 }}
             - {name: FLOBC_VALIDATORS, value: "file:/addresses/validators"}
             {{- include "flobc.redisAccess" . | nindent 12 }}
             {{- with .Values.ledgers.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+          {{- if and .Values.archive.enabled .Values.archive.existingSecret }}
+          envFrom:
+            - secretRef: {name: {{ .Values.archive.existingSecret | quote }}}
+          {{- end }}
           ports:
             - {name: grpc, containerPort: 7000}
             - {name: metrics, containerPort: 9100}
@@ -62,6 +74,9 @@ spec:
             - {name: chain, mountPath: /chain, readOnly: true}
             - {name: addresses, mountPath: /addresses, readOnly: true}
             - {name: tmp, mountPath: /tmp}
+            {{- if include "flobc.archiveClaim" . }}
+            - {name: archive, mountPath: /archive}
+            {{- end }}
             {{- include "flobc.accessMounts" $ids | nindent 12 }}
             {{- include "flobc.codeMount" $ids | nindent 12 }}
             {{- with .Values.ledgers.extraVolumeMounts }}
@@ -76,6 +91,10 @@ spec:
           configMap: {name: {{ include "flobc.name" . }}-addresses}
         - name: tmp
           emptyDir: {sizeLimit: 1Gi}
+        {{- with include "flobc.archiveClaim" . }}
+        - name: archive
+          persistentVolumeClaim: {claimName: {{ . | quote }}}
+        {{- end }}
         {{- include "flobc.accessVolumes" $ids | nindent 8 }}
         {{- include "flobc.codeVolume" $ids | nindent 8 }}
         {{- with .Values.ledgers.extraVolumes }}

@@ -53,6 +53,8 @@ spec:
             - {name: FLOBC_VALIDATORS, value: "file:/addresses/validators"}
             - {name: FLOBC_SCORERS, value: {{ .Values.validators.scorers | quote }}}
             - {name: FLOBC_KEEP_PAYLOADS, value: {{ .Values.validators.keepPayloads | quote }}}
+            {{- /* Others may own a chain that was created elsewhere, and its rounds would wait for these validators. */}}
+            - {name: FLOBC_REST, value: {{ and .Values.rest .Values.genesis.create (not .Values.rounds) | quote }}}
           ports:
             - {name: grpc, containerPort: 7000}
             - {name: metrics, containerPort: 9100}

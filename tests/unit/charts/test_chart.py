@@ -133,7 +133,6 @@ def test_values_can_give_every_container_the_limit_that_a_quota_asks_for() -> No
     values = load_values("everything") | {"development": True, "scaling": "external"}
     values |= dict.fromkeys(("trainers", "validators", "ledgers", "explorer", "genesis"), limited)
     values |= {name: {"bundled": limited} for name in ("kafka", "redis")}
-    values["archive"] = {"enabled": True, "to": "archive"} | limited
     values["monitoring"] = {"bundled": {"enabled": True, "prometheus": limited, "grafana": limited}}
     for name, _, pod in list_pods(render(values)):
         assert all(container["resources"]["limits"]["cpu"] == 2 for container in list_containers(pod)), name
@@ -280,7 +279,10 @@ def test_what_outlives_the_release_says_so(example: str) -> None:
 @every_example
 def test_equal_pods_go_to_different_nodes(example: str) -> None:
     for name, labels, pod in list_pods(render_example(example)):
-        if labels["app.kubernetes.io/component"] in ("trainer", "validator", "ledger", "explorer"):
+        if "flobc/archive" in labels:  # ledgers with a volume that only one node can mount
+            (term,) = pod["affinity"]["podAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"][-1:]
+            assert matches(term["labelSelector"]["matchLabels"], labels), name
+        elif labels["app.kubernetes.io/component"] in ("trainer", "validator", "ledger", "explorer"):
             (constraint,) = pod["topologySpreadConstraints"]
             assert matches(constraint["labelSelector"]["matchLabels"], labels), name
 
@@ -316,7 +318,8 @@ def test_a_budget_leaves_a_quorum(example: str) -> None:
     else:
         assert own - budgets[f"{release}-validator"]["maxUnavailable"] >= 2 * own // 3 + 1
     more_than_one = values.get("ledgers", {}).get("replicas", 1) > 1 or "autoscaling" in values.get("ledgers", {})
-    assert (f"{release}-ledger" in budgets) is more_than_one
+    share_node = any("flobc/archive" in labels for _, labels, _ in list_pods(items))
+    assert (f"{release}-ledger" in budgets) is (more_than_one and not share_node)
     assert (f"{release}-explorer" in budgets) is (values.get("explorer", {}).get("replicas", 1) > 1)
 
 

@@ -1,66 +1,74 @@
-"""The CronJob that archives blocks: its command works, and a schedule that would lose blocks is refused."""
+"""A release's ledgers delete blocks only if they have an archive that lasts, and a default release rests."""
 
 import pytest
 
-from tests.support.chart import Item, find, get_environment, get_pod, helm, render, render_example
-from tests.support.command_line import parse
+from tests.support.chart import Item, find, get_environment, get_pod, list_names, render, render_example
+
+LEDGER = "r1-flobc-ledger"
+SEVERAL: Item = {"ledgers": {"replicas": 2}}
 
 
-def test_the_command_is_one_that_flobc_takes() -> None:
-    for example, place in (("archive", "s3://archives/chain/r1-flobc-chain"), ("host", "/archive/r1-flobc-chain")):
-        container = get_pod(render_example(example), "r1-flobc-archive")["containers"][0]
-        assert container["command"][:3] == ["python", "-m", "flobc.cli.main"]
-        parsed = parse([*container["command"][3:], *container["args"]])
-        assert (parsed["path_argument"], parsed["out"]) == ("r1-flobc-ledger.prod.svc:7000", place)
-        assert parsed["payloads"] is (example == "archive")
+def list_claims(pod: Item) -> list[str]:
+    return [
+        volume["persistentVolumeClaim"]["claimName"] for volume in pod["volumes"] if "persistentVolumeClaim" in volume
+    ]
 
 
-def test_the_store_is_named_as_every_aws_tool_reads_it() -> None:
-    pod = get_pod(render_example("archive"), "r1-flobc-archive")
-    assert get_environment(pod)["AWS_ENDPOINT_URL"] == "http://minio.storage:9000"
+def test_by_default_ledgers_archive_on_a_claim_that_outlasts_the_release() -> None:
+    items = render({})
+    pod = get_pod(items, LEDGER)
+    assert get_environment(pod)["FLOBC_ARCHIVE"] == "/archive/r1-flobc-chain"
+    assert {"name": "archive", "mountPath": "/archive"} in pod["containers"][0]["volumeMounts"]
+    assert list_claims(pod) == ["r1-flobc-archive"]
+    claim = find(items, "PersistentVolumeClaim", "r1-flobc-archive")
+    assert claim["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep"
+
+
+def test_the_values_of_an_archive_with_a_schedule_name_the_same_folder() -> None:
+    archive = {"enabled": True, "to": "mine", "schedule": "17 * * * *", "resources": {"limits": {"memory": "2Gi"}}}
+    items = render({"archive": archive})
+    assert list_claims(get_pod(items, LEDGER)) == ["mine"]
+    assert get_environment(get_pod(items, LEDGER))["FLOBC_ARCHIVE"] == "/archive/r1-flobc-chain"
+    assert "r1-flobc-archive" not in list_names(items, "PersistentVolumeClaim")
+
+
+def test_a_bucket_is_named_as_every_aws_tool_reads_it() -> None:
+    pod = get_pod(render_example("archive"), LEDGER)
+    environment = get_environment(pod)
+    assert environment["FLOBC_ARCHIVE"] == "s3://archives/chain/r1-flobc-chain"
+    assert (environment["AWS_ENDPOINT_URL"], environment["FLOBC_ARCHIVE_PAYLOADS"]) == (
+        "http://minio.storage:9000",
+        "true",
+    )
     assert pod["containers"][0]["envFrom"] == [{"secretRef": {"name": "minio"}}]
+    assert not list_claims(pod)
 
 
-def test_it_has_no_access_to_redis() -> None:
-    pod = get_pod(render({**ARCHIVE, **REDIS}), "r1-flobc-archive")
-    assert not any("redis" in volume["name"] for volume in pod["volumes"])
-
-
-ARCHIVE: Item = {"archive": {"enabled": True, "to": "claim"}}
-REDIS: Item = {"redis": {"mode": "external", "external": {"address": "redis:6379", "existingSecret": "redis"}}}
-
-
-def build_values(schedule: str, keep_blocks: int, *options: str) -> Item:
-    archive = {"enabled": True, "to": "claim", "schedule": schedule}
-    return {"archive": archive, "ledgers": {"keepBlocks": keep_blocks}, "chain": {"options": list(options)}}
+def test_without_an_archive_ledgers_keep_all_blocks() -> None:
+    environment = get_environment(get_pod(render({"archive": {"enabled": False}}), LEDGER))
+    assert environment["FLOBC_KEEP_BLOCKS"] == "0"
+    assert "FLOBC_ARCHIVE" not in environment
 
 
 @pytest.mark.parametrize(
-    ("schedule", "keep_blocks", "options"),
-    [
-        ("@daily", 2_879, ()),
-        ("30 3 * * *", 2_879, ()),
-        ("@weekly", 10_000, ()),
-        ("0 */6 * * *", 719, ()),
-        ("*/10 * * * *", 1_000, ("--round-timeout", "1s")),
-        ("5 * * * *", 2_000, ("--round-timeout=500ms",)),
-    ],
+    ("archive", "shares_node"),
+    [({}, True), ({"accessMode": "ReadWriteMany"}, False), ({"to": "s3://archives"}, False)],
 )
-def test_invalid_a_schedule_that_is_too_rare_is_refused(schedule: str, keep_blocks: int, options: tuple[str]) -> None:
-    with pytest.raises(helm.HelmError, match=r"archive\.schedule.*increase ledgers\.keepBlocks"):
-        render(build_values(schedule, keep_blocks, *options))
+def test_ledgers_share_a_node_only_for_a_volume_that_demands_it(archive: Item, shares_node: bool) -> None:
+    items = render(SEVERAL | {"archive": archive})
+    pod = get_pod(items, LEDGER)
+    assert ("podAffinity" in pod.get("affinity", {})) is shares_node
+    assert ("topologySpreadConstraints" in pod) is not shares_node
+    assert (LEDGER in list_names(items, "PodDisruptionBudget")) is not shares_node
 
 
 @pytest.mark.parametrize(
-    ("schedule", "keep_blocks", "options"),
+    ("values", "rests"),
     [
-        ("@daily", 2_880, ()),
-        ("@monthly", 0, ()),  # all blocks are kept
-        ("0 3 * * 1-5", 10, ()),  # not understood, so not judged
-        ("*/10 * * * *", 1_200, ("--round-timeout", "1s")),
-        ("17 * * * *", 20_000, ("--round-timeout", "2h")),
+        ({}, "true"),
+        ({"rest": False}, "false"),
+        ({"rounds": 500}, "false"),
     ],
 )
-def test_other_schedules_are_accepted(schedule: str, keep_blocks: int, options: tuple[str]) -> None:
-    job = find(render(build_values(schedule, keep_blocks, *options)), "CronJob", "r1-flobc-archive")
-    assert job["spec"]["schedule"] == schedule
+def test_a_release_without_planned_rounds_rests(values: Item, rests: str) -> None:
+    assert get_environment(get_pod(render(values), "r1-flobc-validator"))["FLOBC_REST"] == rests

@@ -14,8 +14,6 @@ NEEDED = {
     ("ledger", "validator", 7000),
     ("validator", "ledger", 7000),
     ("explorer", "ledger", 7000),
-    ("archive", "kafka", 9092),
-    ("archive", "ledger", 7000),
     ("prometheus", "trainer", 9100),
     ("prometheus", "validator", 9100),
     ("prometheus", "ledger", 9100),
@@ -101,7 +99,7 @@ def test_what_is_outside_is_reached_at_its_ports_alone() -> None:
     items = render_example("external")
     assert list_outside(items, "trainer") == {53, 9092, 19092}
     assert list_outside(items, "ledger") == {53, 9092, 19092, 6379}
-    assert list_outside(render_example("replicated"), "ledger") == {53, 26379, 6379}
+    assert list_outside(render_example("replicated"), "ledger") == {53, 26379, 6379, 443}  # 443 is its bucket
     behind_proxy = render({"networkPolicy": {"proxyPorts": [3128]}})
     assert (list_outside(behind_proxy, "trainer"), list_outside(behind_proxy, "validator")) == ({53, 3128}, {53})
     assert list_outside(render_example("invited"), "trainer") == {53, 9092, 7000}
@@ -117,11 +115,11 @@ def test_only_services_with_spans_reach_the_collector() -> None:
 
 
 def test_the_archive_s_store_is_reached_at_its_port() -> None:
-    assert list_outside(render_example("archive"), "archive") == {53, 9000, 9093}
-    assert list_outside(render_example("host"), "archive") == {53}
+    assert list_outside(render_example("archive"), "ledger") == {53, 9000, 9093}
+    assert list_outside(render_example("host"), "ledger") == {53}
     amazon = {"enabled": True, "to": "s3://archives"}
-    assert list_outside(render({"archive": amazon | {"existingSecret": "aws"}}), "archive") == {53, 443}
-    assert list_outside(render({"archive": amazon}), "archive") == {53, 443, 80}
+    assert list_outside(render({"archive": amazon | {"existingSecret": "aws"}}), "ledger") == {53, 443}
+    assert list_outside(render({"archive": amazon}), "ledger") == {53, 443, 80}
 
 
 def test_default_egress_leaves_the_release_only_for_dns_and_kubernetes() -> None:

@@ -79,7 +79,7 @@ def list_templates(items: list[Item]) -> Iterator[Item]:
             yield template
 
 
-@pytest.mark.parametrize(("chart", "roles"), [("flobc", 14), ("flobc-site", 3)])
+@pytest.mark.parametrize(("chart", "roles"), [("flobc", 13), ("flobc-site", 3)])
 def test_every_pod_gets_the_values_for_all_pods(chart: str, roles: int) -> None:
     templates = list(list_templates(render_all(chart)))
     assert len({template["metadata"]["labels"][ROLE] for template in templates}) == roles
@@ -137,7 +137,7 @@ def test_a_pod_that_ends_gets_no_sidecar_or_one_that_ends_with_it(chart: str) ->
         native = ("sidecar.istio.io/nativeSidecar", "config.beta.linkerd.io/proxy-enable-native-sidecar")
         is_native = all(notes.get(name) == "true" for name in native)
         assert (is_outside or is_native) is (template["spec"].get("restartPolicy") == "Never"), labels[ROLE]
-        assert is_native is (labels[ROLE] in ("reconfiguration", "archive", "test")), labels[ROLE]
+        assert is_native is (labels[ROLE] in ("reconfiguration", "test")), labels[ROLE]
 
 
 def test_no_value_puts_a_sidecar_beside_the_code_of_a_study() -> None:
@@ -162,7 +162,7 @@ def test_pods_run_under_accounts_of_the_platform() -> None:
     site = render_site_upgrade(
         {"site": {"serviceAccount": {"name": "ours"}}, "studies": {"serviceAccount": {"name": "s3"}}}
     )
-    for items, others in ((chain, {"archive"}), (site, {"study", "upgrade"})):
+    for items, others in ((chain, {"ledger"}), (site, {"study", "upgrade"})):
         assert not list_names(items, "ServiceAccount")
         for template in list_templates(items):
             wanted = "s3" if template["metadata"]["labels"][ROLE] in others else "ours"
@@ -175,7 +175,7 @@ def test_an_account_gets_the_annotations_of_its_role() -> None:
     items = render(EVERY_ROLE | {"archive": archive, "serviceAccount": {"annotations": {"role-arn": "reader"}}})
     for item in items:
         if item["kind"] == "ServiceAccount":
-            wanted = "archive" if item["metadata"]["name"] == "r1-flobc-archive" else "reader"
+            wanted = "archive" if item["metadata"]["name"] == "r1-flobc-ledger" else "reader"
             assert item["metadata"]["annotations"]["role-arn"] == wanted
 
 

@@ -41,6 +41,7 @@ def test_a_party_s_volume_reaches_only_its_own_pods() -> None:
     expected = {f"r1-flobc-{role}-{party}": party for role in ("trainer", "validator") for party in PARTIES}
     expected |= {"r1-flobc-genesis": "north", "r1-flobc-first-model": "north"}
     assert mounted["r1-flobc-first-model"].pop(0) == {"claimName": "data-r1-flobc-validator-north-0"}
+    assert mounted.pop("r1-flobc-ledger") == [{"claimName": "r1-flobc-archive"}]
     assert {name: claims for name, claims in mounted.items() if claims} == {
         name: [{"claimName": f"{party}-data", "readOnly": True}] for name, party in expected.items()
     }

@@ -154,12 +154,12 @@
 - {names: data.shards, use: "1", values: {trainers: {dataStorage: 1Gi}, data: {shards: 2}}}
 - {names: data.partition, values: {data: {partition: "dirichlet:0.0"}}}
 - {names: genesis.invitation.maxJoins, use: "5", values: {ratio: "6:4", genesis: {founders: 1, invitation: {maxJoins: 4}}}}
-- {names: archive.schedule, values: {archive: {schedule: hourly}}}
+- {names: archive.accessMode, values: {archive: {accessMode: ReadOnlyMany}}}
 - {names: archive.to, values: {archive: {to: "s3:/archives/chain/"}}}
 - {names: archive.endpoint, values: {archive: {endpoint: "https://minio.storage"}}}
-- {names: archive.to, values: {archive: {enabled: true}}}
+- {names: archive.storage, values: {archive: {storage: large}}}
 - {names: archive.endpoint, values: {archive: {enabled: true, to: my-claim, endpoint: "http://minio:9000"}}}
-- names: archive.enabled
+- names: archive.to
   values:
     archive: {enabled: true, to: my-claim}
     kafka: {mode: external}

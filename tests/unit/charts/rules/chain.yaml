@@ -71,6 +71,33 @@ tests:
               summary: "No block for 40m 0s."
               description: "Five round timeouts and a minute have gone by without a new certified block: training stands still."
               runbook: flobc docs ChainStalled
+  - name: "ChainStalled: the chain rests, although one validator has restarted"
+    interval: 1m
+    input_series:
+      - series: 'flobc_height{namespace="n", release="r", job="validator", instance="v"}'
+        values: '100x60'
+      - series: 'flobc_last_block_timestamp_seconds{namespace="n", release="r", job="validator", instance="v"}'
+        values: '0x60'
+      - series: 'flobc_round_timeout_seconds{namespace="n", release="r", job="validator", instance="v"}'
+        values: '60x60'
+      - series: 'flobc_finished{namespace="n", release="r", job="validator", instance="v"}'
+        values: '0x60'
+      - series: 'flobc_resting{namespace="n", release="r", job="validator", instance="v"}'
+        values: '1x30 0x30'
+      - series: 'flobc_resting{namespace="n", release="r", job="validator", instance="w"}'
+        values: '0x60'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: ChainStalled
+        exp_alerts: []
+      - eval_time: 40m
+        alertname: ChainStalled
+        exp_alerts:
+          - exp_labels: {severity: "critical", namespace: "n", release: "r"}
+            exp_annotations:
+              summary: "No block for 40m 0s."
+              description: "Five round timeouts and a minute have gone by without a new certified block: training stands still."
+              runbook: flobc docs ChainStalled
   - name: "ChainStalled: one service knows of new blocks"
     interval: 1m
     input_series:
