@@ -57,8 +57,8 @@ class Shell:
         return done.stdout
 
     def make_up(self, *options: str) -> None:
-        # A full verification needs all updates.
-        printed = self.make("up", f"ARGS=--set kafka.keepUpdates=true {' '.join(options)}")
+        # A full verification needs all updates, and the tests expect further blocks at any time.
+        printed = self.make("up", f"ARGS=--set kafka.keepUpdates=true,rest=false {' '.join(options)}")
         self.pages = {name: int(port) for name, port in re.findall(r"port-forward (\S+) (?:\d+:)?(\d+)", printed)}
 
 

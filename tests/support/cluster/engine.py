@@ -8,7 +8,7 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -83,15 +83,20 @@ def build_images(engine: Engine) -> list[str]:
     """Build every image that a release needs, and return their names."""
     for name in IMAGES:
         provide_image(engine, name)
+    servers = [image.image for name, image in IMAGES.items() if name != "python"]
+    return [*build_services(engine, ROOT, __version__, ROLES), *filter(engine.get_image_id, servers)]
+
+
+def build_services(engine: Engine, source: Path, tag: str, roles: Sequence[str]) -> list[str]:
+    """Build the images of these services from a checkout, and return their names."""
     names = []
     with provide_torch() as arguments:
         options = ["--network", "host"] if arguments else []
         options += [f"--build-arg={name}={value}" for name, value in arguments.items()]
-        for role in ROLES:
-            names.append(f"flobc-{role}:{__version__}")
-            engine.build(ROOT / "services" / "Dockerfile", names[-1], ROOT, "--target", role, *options)
-    servers = [image.image for name, image in IMAGES.items() if name != "python"]
-    return [*names, *filter(engine.get_image_id, servers)]
+        for role in roles:
+            names.append(f"flobc-{role}:{tag}")
+            engine.build(source / "services" / "Dockerfile", names[-1], source, "--target", role, *options)
+    return names
 
 
 def _find_client() -> str | None:

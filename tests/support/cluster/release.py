@@ -43,6 +43,8 @@ class Release:
         self.namespace = namespace
         self.release = name
         self.name = name if "flobc" in name else f"{name}-flobc"
+        self.chart = CHART
+        self.defaults: dict[str, Any] = {"rest": False}  # most tests expect further blocks at any time
         self._helm = helm
         self._ledger_host = ""
         self._in = ("--namespace", namespace)
@@ -61,7 +63,7 @@ class Release:
     def set_values(self, *settings: str, timeout_s: float = PATIENCE_S) -> None:
         """``helm upgrade --reuse-values --set ...``. Raises RuntimeError with Helm's output if that fails."""
         options = ["--reuse-values", f"--timeout={timeout_s:.0f}s", *(f"--set={setting}" for setting in settings)]
-        self.cluster.helm("upgrade", self.release, str(CHART), *self._in, *options, program=self._helm)
+        self.cluster.helm("upgrade", self.release, str(self.chart), *self._in, *options, program=self._helm)
 
     def read_revision(self) -> int:
         printed = self.cluster.helm("status", self.release, *self._in, "--output", "json", program=self._helm)
@@ -214,8 +216,8 @@ class Release:
 
     def _run_helm(self, folder: Path, values: dict[str, Any], verb: str, *options: str) -> str:
         file = folder / f"{self.release}.json"  # JSON is YAML too
-        file.write_text(json.dumps(values))
+        file.write_text(json.dumps(self.defaults | values))
         given = os.environ.get(VALUES_VARIABLE)
         files = [item for path in (given, file) if path for item in ("--values", str(path))]
-        command = [verb, self.release, str(CHART), *self._in, *files, *options]
+        command = [verb, self.release, str(self.chart), *self._in, *files, *options]
         return self.cluster.helm(*command, program=self._helm)
