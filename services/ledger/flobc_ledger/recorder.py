@@ -308,8 +308,8 @@ class Recorder:
 
         self._log_once(
             logging.ERROR,
-            "The store is full, although it keeps only one model and no archived blocks that may go. Blocks and "
-            "trainers wait until Redis gets more memory.",
+            "The store is full, although it keeps only one model. Blocks and trainers wait until Redis gets more "
+            "memory.",
         )
 
 
