@@ -48,7 +48,7 @@ def run(
 ) -> RunResult:
     """Train a model on a chain, with all trainers and validators in this process.
 
-    The function prints nothing, and the same arguments give the same chain.
+    The function prints nothing, and the same arguments give the same model, unless it warns otherwise.
 
     Args:
         settings: Parameters as an object. ``task`` and ``parameters`` replace its values.

@@ -9,7 +9,10 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+from flobc.chain.seeded_keys import draw_key_seed
 from flobc.host.process_memory import skip_last_collection
+from flobc.learning.task_api.capabilities import ExplainedTask, has_capability, has_public_data
+from flobc.research.simulation import runner
 from tests.support.brokers import kafka_address  # noqa: F401  a fixture for every folder
 from tests.support.redis_server import redis_address  # noqa: F401  a fixture for every folder
 
@@ -92,3 +95,22 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             items[:] = [item for item in items if not item.get_closest_marker(marker)]
     # A file with real servers takes minutes. If it began last, the other processes would wait for it.
     items.sort(key=lambda item: LONGEST_FIRST.get(get_folder(item), len(LONGEST_FIRST)))
+
+
+@pytest.fixture(scope="session", autouse=True)
+def repeatable_keys() -> Iterator[None]:
+    """Keep chance out of the tests: keys decide samples, timing and contributions.
+
+    The tests' own tasks make up their data, so their keys follow from the seed, as those of the shipped tasks do. Runs
+    on files take the path of secret keys, with a fixed secret. Other processes, and ``random_keys``, are as for users.
+    """
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(runner, "has_public_data", lambda task: not has_capability(task, ExplainedTask))
+        patch.setattr(runner, "draw_key_seed", lambda: 1 << 255)
+        yield
+
+
+@pytest.fixture
+def random_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(runner, "has_public_data", has_public_data)
+    monkeypatch.setattr(runner, "draw_key_seed", draw_key_seed)

@@ -40,6 +40,7 @@ from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.roles.optimizer_access import list_public_vectors
+from flobc.protocol.update_protection import get_protection
 from flobc.protocol.versions import describe_format
 
 
@@ -98,7 +99,7 @@ def export_chain(
     """
     require_free(out, force)
     with writing(out), replace_atomically(out, overwrite=force) as file:
-        if readable:
+        if readable or (payloads and not get_protection(reader.genesis.params).is_confidential):
             os.fchmod(file.fileno(), 0o600)
         write_export(reader, file, payloads=payloads, readable=readable, best_model=True, progress=progress)
 

@@ -10,7 +10,7 @@ from flobc.adapters.filesystem.text_files import load_json
 from flobc.chain.annotations import Annotations, SiteNodes
 from flobc.chain.local_system_directory import is_system_directory, load_plan
 from flobc.chain.run_directory import SITE_NODES, is_run_directory, load_genesis, load_settings
-from flobc.chain.seeded_keys import derive_identity
+from flobc.chain.seeded_keys import derive_identity, load_key_seed
 from flobc.config.attack_notation import choose_slowdowns, name_attackers
 from flobc.config.process_names import name_by_number
 from flobc.errors import DataError, UsageError
@@ -57,9 +57,7 @@ def find_annotations(path: Path) -> Annotations:
     elif is_system:  # a system's keys do not follow from the seed
         keys_by_index = _find_numbered_trainers(genesis.names, unusual_indices)
     else:
-        keys_by_index = {
-            index: derive_identity(settings.seed, "trainer", index).public_key for index in unusual_indices
-        }
+        keys_by_index = _derive_trainers(path, settings.seed, unusual_indices)
 
     attacks = {keys_by_index[index]: attack for index, attack in attackers.items() if index in keys_by_index}
     if not is_system:
@@ -70,6 +68,15 @@ def find_annotations(path: Path) -> Annotations:
         for index in sorted(unusual_indices & keys_by_index.keys())
     }
     return Annotations(genesis.names, attacks, rounds=find_last_height(path), sites=sites, experiment=experiment)
+
+
+def _derive_trainers(root: Path, seed: int, indices: Iterable[int]) -> dict[int, bytes]:
+    """Return the public key of each of these trainers of a run by its number."""
+    try:
+        key_seed = load_key_seed(root, seed)
+    except DataError:  # only the run's owner may read its keys; the chain can still be shown
+        return {}
+    return {index: derive_identity(key_seed, "trainer", index).public_key for index in indices}
 
 
 def _find_numbered_trainers(names_by_key: Mapping[bytes, str], indices: Iterable[int]) -> dict[int, bytes]:

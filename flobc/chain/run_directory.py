@@ -8,6 +8,7 @@
     DIR/seals/          each validator's last seal             DIR/rounds.jsonl  test results per round
     DIR/residuals/      what the codec left out of each trainer's last update
     DIR/sketches/       each validator's sketches of recent vectors, for the contribution statement
+    DIR/nodes.key       the secret behind all nodes' keys, unless the data is a shipped public set
     DIR/noise.key       the secret behind all noise that trainers add to their updates
     DIR/encoding.json   how own data is encoded   DIR/sites.json  the last results at each site
     DIR/masks.json      a few test images of a segmentation, with their masks
@@ -26,13 +27,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from flobc.adapters.filesystem.atomic_files import read_regular, remove_unfinished, write_atomically
+from flobc.adapters.filesystem.atomic_files import make_private, read_regular, remove_unfinished, write_atomically
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.record_log import FileLog
 from flobc.adapters.filesystem.stores import FileBlocks, FileModels, FilePayloads, FileSeals, list_block_heights
 from flobc.adapters.filesystem.text_files import load_json_lines
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryLog, MemoryModels, MemoryPayloads, MemorySeals
 from flobc.chain.round_observers import TestReport
+from flobc.chain.seeded_keys import KEY_SEED_FILE
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import DataError, RemoteProtocolError, UsageError
 from flobc.learning.task_api.train_settings import TrainSettings, list_train_settings
@@ -54,7 +56,16 @@ SCENARIO = "scenario.yaml"
 """Name of the file that describes the simulation. Only simulations have this file."""
 _MAX_TEXT_BYTES = 1 << 28
 """Maximum size of a file with settings, test results or a genesis. Larger files are not read."""
-HALF_MADE = (".genesis.", f".{MARKER}.", f".{SITE_NODES}.", SITE_NODES, "genesis", "lock")
+HALF_MADE = (
+    ".genesis.",
+    f".{MARKER}.",
+    f".{SITE_NODES}.",
+    SITE_NODES,
+    "genesis",
+    "lock",
+    f".{KEY_SEED_FILE}.",
+    KEY_SEED_FILE,
+)
 """If the creation of a run's directory is interrupted, it contains only files whose names start like this."""
 
 
@@ -274,8 +285,8 @@ class Stores:
         open_sketches: Opens the store in which the validator with this number keeps its sketches.
         keep_payloads: Whether payloads stay after their round, so that models can be recomputed.
         record_test: Stores the result of a model's test.
-        noise_key: The key from which all training noise is derived. The trainers' keys follow from the seed, which
-            others can guess (PRIV-14). It is None in simulations and with ``--task-noise seeded``.
+        noise_key: The key from which all training noise is derived. The trainers' keys may follow from the seed,
+            which others can guess (PRIV-14). It is None in simulations and with ``--task-noise seeded``.
         open_residuals: Opens the store of residuals of the trainer with this number.
         state_directory: Where trainers keep their own states. It is None for a run in memory.
     """
@@ -308,7 +319,7 @@ def build_memory_stores(genesis: Genesis, *, keep_payloads: bool = True) -> Stor
 
 def open_residual_files(root: Path, trainer: int) -> ModelStore:
     """Return the store of one trainer's residuals below a directory."""
-    return FileModels(root / "residuals" / str(trainer), fsync=False)
+    return FileModels(make_private(root / "residuals") / str(trainer), fsync=False)
 
 
 @contextmanager
@@ -327,13 +338,13 @@ def open_file_stores(root: Path, genesis: Genesis) -> Iterator[Stores]:
     try:
         yield Stores(
             log=log,
-            payloads=FilePayloads(root / "payloads"),
+            payloads=FilePayloads(make_private(root / "payloads")),
             models=FileModels(root / "models"),
             blocks=FileBlocks(root / "blocks", head),
             seals=FileSeals(root / "seals", log.sync),
             record_test=functools.partial(append_test, root),
             open_residuals=functools.partial(open_residual_files, root),
-            open_sketches=lambda validator: FileModels(root / "sketches" / str(validator)),
+            open_sketches=lambda validator: FileModels(make_private(root / "sketches") / str(validator)),
             state_directory=root / "local",
         )
     finally:

@@ -29,6 +29,7 @@ from flobc.chain.run_directory import (
     load_settings,
     validate_room,
 )
+from flobc.chain.seeded_keys import KEY_SEED_FILE
 from flobc.chain.summary import TrainerSummary, TrainerTotals
 from flobc.chain.verification import require_complete, verify_chain
 from flobc.cli.output import (
@@ -346,7 +347,7 @@ def show_result(
             f"{best}; flobc model export --height best writes it",
         )
 
-    yield "privacy", describe_privacy(settings, summary)
+    yield "privacy", describe_privacy(result, summary)
     yield "directory", result.directory
 
 
@@ -388,11 +389,18 @@ def print_sites(result: RunResult, alone: Sequence[Row]) -> None:
     print(f"\n{describe_cells(result.site_table, tests)}")
 
 
-def describe_privacy(settings: ResolvedSettings, summary: Mapping[str, object]) -> str:
+def describe_privacy(result: RunResult, summary: Mapping[str, object]) -> str:
     """Return who can read the updates, and whether noise hides single examples in them."""
-    readers = "updates are public"
-    if get_protection(settings.params).is_confidential:
+    has_secret_keys = result.prepared.secret_key_seed is not None
+    if not get_protection(result.prepared.settings.params).is_confidential:
+        readers = "updates are public"
+    elif has_secret_keys:
+        readers = f"only the keys in {KEY_SEED_FILE} of the run's directory can read updates"
+    else:
         readers = "keys follow from the seed, so anyone with the files can read updates"
+
+    if "epsilon" in summary and result.scenario is not None and not has_secret_keys:
+        return f"{readers}; the noise follows from the seed, so epsilon {summary['epsilon']:.4g} protects no data"
     if "epsilon" not in summary:
         return f"{readers}; no differential privacy"
     return f"{readers}; each trainer spent at most epsilon {summary['epsilon']:.4g}"

@@ -111,7 +111,7 @@ class ResolvedSettings:
         read_if=(unless("patience", "0"),),
         refused={"system": _RUNS_FOREVER},
     )
-    seed: int = _declare(_RUN, 0, "random seed; the same seed gives the same chain", maximum=2**63 - 1)
+    seed: int = _declare(_RUN, 0, "random seed; the same seed gives the same model", maximum=2**63 - 1)
     task_noise: TaskNoise = _declare(
         _RUN,
         "secret",
@@ -120,7 +120,6 @@ class ResolvedSettings:
         choices=get_args(TaskNoise),
         refused={
             "system": "each trainer derives them from its secret key",
-            "simulation": "a simulation follows from its seed",
         },
     )
     params: ChainParams = field(default_factory=ChainParams)

@@ -79,6 +79,7 @@ class TrainerContext:
         hold: Gets each vector that the trainer needs again later, and returns it or a copy, for example in a file.
         max_updates: How many updates each trainer's privacy budget allows, or None if there is no budget (PRIV-17).
         noise_key: The key from which all noise of a training follows. If it is None, each trainer uses its own.
+        has_public_noise: Whether the task's own random numbers follow from ``seed`` although the keys are secret.
         states: Where trainers keep their own states, or None if the task has none.
         feedback: The results of the evaluations of the models 1, 2 and so on, if the task uses them. The list grows.
     """
@@ -90,6 +91,7 @@ class TrainerContext:
     hold: Callable[[Vector], Vector] = lambda vector: vector
     max_updates: int | None = None
     noise_key: Identity | None = None
+    has_public_noise: bool = False
     states: LocalStateStore | None = None
     feedback: Sequence[bytes] = ()
 
@@ -192,8 +194,8 @@ def derive_noise_secret(key: Identity, chain: bytes, trainer: bytes, base_height
     """Return the secret from which all noise of one training follows (PRIV-14).
 
     Args:
-        key: Only its owner can compute the secret. In a simulation, all keys follow from the seed, so any user who
-            knows the seed can remove the noise.
+        key: Only its owner can compute the secret. In a simulation on public data, all keys follow from the seed,
+            so any user who knows the seed can remove the noise.
         chain: The chain's id.
         trainer: The trainer's public key.
         base_height: The height of the block from whose model the training starts.
@@ -502,6 +504,7 @@ class TrainerNode:
 
         first_round = get_protection(state.params).first_training_round
         noise_key = context.noise_key or spec.identity
+        secret = derive_noise_secret(noise_key, state.chain, self._role.key, duty.base_height, duty.k)
         return Training(
             model=duty.model,
             start=start,
@@ -512,7 +515,7 @@ class TrainerNode:
             load_residual=self._load_residual,
             ahead=context.ahead,
             continues=rules.is_k_wanted(state.params, 1),
-            secret=derive_noise_secret(noise_key, state.chain, self._role.key, duty.base_height, duty.k),
+            secret=b"" if context.has_public_noise and not state.params.privacy.noise else secret,
             state=None if context.states is None else context.states.read(spec.index, duty.base_height + 1, duty.k),
             feedback=context.feedback[: duty.base_height],
             carry=carry,

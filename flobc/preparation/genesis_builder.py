@@ -1,11 +1,11 @@
-"""Create a chain's genesis. For a run in one process, also derive all keys from one seed."""
+"""Create a chain's genesis. For a run in one process, also derive all keys from one key seed."""
 
 import dataclasses
 import hashlib
 import logging
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
 from flobc.chain.seeded_keys import SEEDED_SALT, derive_identity
@@ -82,6 +82,7 @@ class PreparedChain:
         validators: The validators' keys, likewise.
         names: Each node's name by its public key, also of the nodes that join later.
         common_examples: The examples whose digest the genesis holds, or None.
+        secret_key_seed: The secret from which the keys follow, or None if they follow from the seed or were given.
     """
 
     task: Task
@@ -92,6 +93,12 @@ class PreparedChain:
     validators: tuple[Identity, ...]
     names: Mapping[bytes, str]
     common_examples: CommonExamples | None = None
+    secret_key_seed: int | None = field(default=None, repr=False)
+
+    @property
+    def key_seed(self) -> int:
+        """The number from which the keys of a run in one process follow."""
+        return self.settings.seed if self.secret_key_seed is None else self.secret_key_seed
 
 
 @dataclass(frozen=True)
@@ -102,10 +109,13 @@ class Agreements:
     known_to_differ: Sequence[bytes]
 
 
-def derive_identities(settings: ResolvedSettings) -> tuple[tuple[Identity, ...], tuple[Identity, ...]]:
-    """Return the trainers' and the validators' keys of a run in one process, derived from its seed."""
-    trainers = tuple(derive_identity(settings.seed, "trainer", index) for index in range(settings.trainers))
-    validators = tuple(derive_identity(settings.seed, "validator", index) for index in range(settings.validators))
+def derive_identities(
+    settings: ResolvedSettings, secret_key_seed: int | None = None
+) -> tuple[tuple[Identity, ...], tuple[Identity, ...]]:
+    """Return the trainers' and the validators' keys of a run in one process, from a secret or else from its seed."""
+    seed = settings.seed if secret_key_seed is None else secret_key_seed
+    trainers = tuple(derive_identity(seed, "trainer", index) for index in range(settings.trainers))
+    validators = tuple(derive_identity(seed, "validator", index) for index in range(settings.validators))
     return trainers, validators
 
 

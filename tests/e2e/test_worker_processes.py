@@ -107,7 +107,8 @@ def train_model(module, batches, settings):
 PARENT = os.getpid()
 for workers in (1, 2):
     task = TorchTask("mine", Model, get_task("digits").load_splits, train_model=train_model)
-    print("head", flobc.run(task=task, trainers=2, validators=1, rounds=2, workers=workers).state.head_digest.hex())
+    result = flobc.run(task=task, trainers=2, validators=1, rounds=2, workers=workers)
+    print("model", result.state.head.header.model.hex())  # each run on own data has other keys, and so another head
 """
 
 
@@ -116,7 +117,7 @@ def test_a_task_of_a_script_without_a_guard_trains_in_workers(tmp_path: Path) ->
     script.write_text(SCRIPT)
     done = subprocess.run([sys.executable, script], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
-    alone, together = (line for line in done.stdout.splitlines() if line.startswith("head"))
+    alone, together = (line for line in done.stdout.splitlines() if line.startswith("model"))
     assert alone == together
     assert set(done.stderr.splitlines()) == {"in a worker"}
 

@@ -14,6 +14,8 @@ QUICK_S = 0.1
 class PacedRegression(SoftmaxRegression):
     """Softmax regression whose training takes its time without using the processor."""
 
+    has_public_data = True  # its points are made up, so its runs repeat in every process
+
     def __init__(self, name: str, training_s: float) -> None:
         self.name = name
         self._training_s = training_s

@@ -8,6 +8,7 @@ files and overwrites them.
 import contextlib
 import errno
 import fcntl
+import functools
 import io
 import itertools
 import os
@@ -93,6 +94,17 @@ def open_new(temporary: Path) -> IO[bytes]:
         FileExistsError: If the name exists. So a malicious link is never followed.
     """
     return temporary.open("xb")
+
+
+def open_new_private(temporary: Path) -> IO[bytes]:
+    """Like ``open_new``, for a file that only its owner may read."""
+    return open(temporary, "xb", opener=functools.partial(os.open, mode=0o600))
+
+
+def make_private(directory: Path) -> Path:
+    """Create a directory that only its owner may enter, unless it exists, and return it."""
+    directory.mkdir(0o700, parents=True, exist_ok=True)
+    return directory
 
 
 @contextlib.contextmanager

@@ -21,7 +21,7 @@ from flobc.chain.run_directory import (
     load_tests,
     require_usable,
 )
-from flobc.chain.seeded_keys import derive_identity
+from flobc.chain.seeded_keys import derive_identity, load_key_seed
 from flobc.errors import DataError
 from flobc.ports.ledger_client import MAX_STUDY_BYTES
 from flobc.ports.stores import Payload
@@ -41,7 +41,7 @@ class DirectoryReader(ChainReader):
 
     Args:
         root: The run's directory.
-        keys: The keys of validators, which decrypt the updates. Default: the first one, derived from the run's seed.
+        keys: The keys of validators, which decrypt the updates. Default: the first one, from the run's key seed.
 
     Raises:
         DataError: The directory contains no run, or the genesis is invalid.
@@ -63,7 +63,8 @@ class DirectoryReader(ChainReader):
         self.keys = keys
         if not keys:
             with suppress(DataError):  # only --full needs the keys, and says so if they are missing
-                self.keys = [derive_identity(load_settings(root, self.genesis.params).seed, "validator", 0)]
+                key_seed = load_key_seed(root, load_settings(root, self.genesis.params).seed)
+                self.keys = [derive_identity(key_seed, "validator", 0)]
 
     @contextmanager
     def _reporting_damage(self) -> Iterator[None]:

@@ -623,3 +623,8 @@ def validate_capabilities(task: object) -> None:
     task_capabilities = [kind for kind in CAPABILITIES if has_capability(task, kind)]
     if FeedbackTask in task_capabilities and StatefulTask not in task_capabilities:
         raise UsageError(f"The task {getattr(task, 'name', '')} computes feedback, but lacks train_with_state; add it.")
+
+
+def has_public_data(task: object) -> bool:
+    """Return whether a task is a shipped one with public data. A subclass is not, because it may load other data."""
+    return vars(type(task)).get("has_public_data") is True

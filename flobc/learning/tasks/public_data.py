@@ -7,6 +7,8 @@ from flobc.learning.task_api.capabilities import Suggestions
 class PublicDataTask(TorchTask):
     """A task whose examples everybody may see, so that its chains have common examples by default (JOINT-3)."""
 
+    has_public_data = True
+
     def suggest_settings(self, trainers: int) -> Suggestions:
         """Return that the common examples come from the task's data."""
         return Suggestions({"common_examples": "from-data"})

@@ -107,6 +107,8 @@ class SimulatedSites(PublicDataTask):
         UsageError: The data set is another one.
     """
 
+    has_public_data = True
+
     def __init__(self, name: str, data_set: str, options: SiteOptions) -> None:
         if data_set not in _OUTCOME:
             raise UsageError(f"The task {data_set} has no options; for sites, use {' or '.join(_OUTCOME)}.")

@@ -119,6 +119,7 @@ class TrivialTask:
     options: SyntheticOptions
     default_settings: TrainSettings = field(default_factory=TrainSettings)
     has_own_loop = False
+    has_public_data = True
 
     def suggest_settings(self, trainers: int) -> Suggestions:
         """Return that no training setting has an effect, except that validators read ``optimizer``."""

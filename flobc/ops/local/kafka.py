@@ -17,6 +17,7 @@ from pathlib import Path
 from types import MappingProxyType
 
 from flobc.adapters.detached_processes import DetachedProcess, LocalServer, ask, is_port_open, require_free_port
+from flobc.adapters.filesystem.atomic_files import make_private
 from flobc.errors import FlobcError, UsageError
 from flobc.host.cache_directory import get_cache
 from flobc.ops.local.free_ports import find_free_port
@@ -209,6 +210,7 @@ def start_kafka(
             data=directory / "data",
         )
     )
+    make_private(directory / "data")  # it has all updates
     _format_once(runner, directory, properties, format_options)
 
     server = LocalServer("Kafka", process.pid_file, process.log, f"{_HOST}:{port}", runner.container)

@@ -299,6 +299,7 @@ class SimulationEngine:
             hold=(lambda vector: vector) if self._holds_updates else move_to_file,
             max_updates=count_affordable(prepared.genesis.params.privacy, self._settings.dp_epsilon),
             noise_key=stores.noise_key,
+            has_public_noise=prepared.secret_key_seed is not None and self._settings.task_noise == "seeded",
             states=self._states.files,
             feedback=self._states.feedback,
         )

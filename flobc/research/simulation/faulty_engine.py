@@ -100,7 +100,7 @@ class FaultyEngine(SimulationEngine):
 
         trainer = self._deps.prepared.trainers[index]
         name = self._deps.prepared.names[trainer.public_key]
-        return build_join(self.state.chain, trainer, name, self._settings.seed, max_joins)
+        return build_join(self.state.chain, trainer, name, self._deps.prepared.key_seed, max_joins)
 
     def _start_nodes(self) -> None:
         """Schedule the scenario's events and its time limit, and start the validators of the genesis."""
@@ -409,7 +409,7 @@ def build_join(chain: bytes, trainer: Identity, name: str, seed: int, invited: i
         chain: The chain id.
         trainer: The keys of the trainer that wants to join.
         name: The trainer's name.
-        seed: The run's seed, from which the keys of the operator and of the invitation are derived.
+        seed: The run's key seed, from which the keys of the operator and of the invitation are derived.
         invited: The number of joins that the invitation allows, or None if no invitation is needed. All joining
             trainers use the same invitation.
     """

@@ -35,13 +35,14 @@ from flobc.chain.run_directory import (
     validate_no_simulation,
     validate_room,
 )
+from flobc.chain.seeded_keys import KEY_SEED_FILE, derive_identity, draw_key_seed, load_key_seed, save_key_seed
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import SHARD_SIZES
-from flobc.errors import UsageError
+from flobc.errors import DataError, UsageError
 from flobc.learning.data.site_results import measure_scripts
 from flobc.learning.frameworks.pytorch.device import set_device
 from flobc.learning.task_api.calls import assign_all_nodes, closing_task, prefers_many
-from flobc.learning.task_api.capabilities import ProcessTask, SerialTask, has_capability
+from flobc.learning.task_api.capabilities import ProcessTask, SerialTask, has_capability, has_public_data
 from flobc.learning.task_api.model_spec import is_same_model
 from flobc.learning.task_api.task import DatasetExamples, Task
 from flobc.learning.task_api.triggers import Probe, build_probes
@@ -230,10 +231,9 @@ def run_chain(
 
     for deviation in result.deviations:
         logger.warning("%s", deviation)
-    if simulation is not None and result.state.params.privacy.noise:
+    if simulation is not None and result.state.params.privacy.noise and result.prepared.secret_key_seed is None:
         logger.warning(
-            "In a scenario, the noise follows from the seed, so the stated epsilon protects no data. To train a "
-            "private model, leave out the scenario."
+            "In a scenario on shipped data, the noise follows from the seed, so the stated epsilon protects no data."
         )
     return result
 
@@ -362,10 +362,53 @@ def _prepare(request: RunRequest) -> tuple[PreparedChain, Shards, Sequence[Probe
     validation_examples = shards.validators[0] if shards.splits is None else shards.splits.validation
     probes = build_probes(task, find_source(settings.data_directory, settings.seed), validation_examples)
 
-    prepared = prepare_run(settings, task, shards, request.root, request.simulation)
+    prepared = prepare_run(settings, task, shards, request.root, request.simulation, _find_secret_key_seed(request))
     choose_behaviour(settings, request.scenario, prepared, shards)  # raises if a node or site name is unknown
     warn_of_small_shards(shards, prepared.genesis)
+    _warn_if_keys_change_model(prepared, has_scenario=request.simulation is not None)
     return prepared, shards, probes
+
+
+def _warn_if_keys_change_model(prepared: PreparedChain, *, has_scenario: bool) -> None:
+    """Say so if secret keys make two runs with one seed end with different models."""
+    params = prepared.genesis.params
+    is_sampled = count_sample(params.sync, prepared.settings.trainers) < prepared.settings.trainers
+    decided_by_keys = {
+        "which trainers are drawn": is_sampled,
+        "how masked updates are rounded": params.secure_aggregation,
+        "when updates arrive": has_scenario or params.sync.scheme != "bsp",
+    }
+    effects = [effect for effect, applies in decided_by_keys.items() if applies]
+    if prepared.secret_key_seed is not None and effects:
+        logger.warning(
+            "The nodes' keys are random, to protect your data. They decide %s, so another run with the same seed can "
+            "give another model.",
+            " and ".join(effects),
+        )
+
+
+def _find_secret_key_seed(request: RunRequest) -> int | None:
+    """Return the secret from which the run's keys follow, or None if they follow from its seed (PRIV-14).
+
+    Raises:
+        DataError: If a stored run has lost its secret.
+    """
+    root = request.root
+    if root is None or not is_run_directory(root):
+        # Of a trial, only measurements are kept, and experiments compare trials with equal keys.
+        return None if request.is_trial or has_public_data(request.task) else draw_key_seed()
+
+    genesis = load_genesis(root)
+    seed = load_settings(root, genesis.params).seed
+    key_seed = load_key_seed(root, seed)
+    if (
+        derive_identity(key_seed, "validator", 0).public_key not in genesis.validators
+        and not (root / SCENARIO).exists()
+    ):
+        raise DataError(
+            f"The run in {root} cannot continue without its keys; restore {root / KEY_SEED_FILE} from a copy."
+        )
+    return None if key_seed == seed else key_seed
 
 
 def validate_no_run(root: Path) -> None:
@@ -495,7 +538,12 @@ def tracking(trackers: Sequence[Tracker], prepared: PreparedChain) -> Iterator[d
 
 
 def prepare_run(
-    settings: ResolvedSettings, task: Task, shards: Shards, root: Path | None, simulation: SimulationSpec | None = None
+    settings: ResolvedSettings,
+    task: Task,
+    shards: Shards,
+    root: Path | None,
+    simulation: SimulationSpec | None = None,
+    secret_key_seed: int | None = None,
 ) -> PreparedChain:
     """Return the keys, the genesis and the first model of a new or a resumed run.
 
@@ -507,6 +555,7 @@ def prepare_run(
         shards: The data, from which the names and sizes of sites follow.
         root: The run's directory, or None for a run in memory.
         simulation: The scenario, whose joining nodes are not in the genesis.
+        secret_key_seed: The secret from which the keys follow. Without it, they follow from the seed.
 
     Raises:
         UsageError: If anything else differs from the run in ``root``.
@@ -515,13 +564,14 @@ def prepare_run(
     stored_genesis = load_genesis(root) if root is not None and is_run_directory(root) else None
 
     if simulation:
-        prepared = prepare_simulation(simulation, task, shards)
+        prepared = prepare_simulation(simulation, task, shards, secret_key_seed)
     else:
-        trainers, validators = derive_identities(settings)
+        trainers, validators = derive_identities(settings, secret_key_seed)
         if stored_genesis is not None:
             trainers = order_by_site(trainers, shards, stored_genesis.names)
         prepared = prepare_chain(settings, task, (trainers, validators), shards)
 
+    prepared = dataclasses.replace(prepared, secret_key_seed=secret_key_seed)
     if root is not None and stored_genesis is not None:
         params = prepared.genesis.params
         # If the shards' sizes have changed, so has the data. That is left to validate_same_task below.
@@ -615,7 +665,7 @@ def open_stores(
         UsageError: If the directory holds a run with another genesis.
     """
     has_noise = prepared.genesis.params.privacy.noise > 0 or settings.task_noise == "secret"
-    needs_noise_key = has_noise and scenario is None  # a scenario's noise follows from its seed
+    needs_noise_key = has_noise and scenario is None  # a scenario's noise follows from its trainers' keys
 
     if root is None:
         updates_bytes = count_model_bytes(prepared.genesis) * settings.trainers * settings.rounds
@@ -630,6 +680,7 @@ def open_stores(
     settings = note_codec_reason(settings, prepared.settings)
     if scenario is not None or not is_run_directory(root):
         validate_room(root)
+        save_key_seed(root, prepared.key_seed, settings.seed)
         save_sites(root, sites)  # before the run exists, because an explorer then reads the sites at once
         create_run_directory(root, settings, prepared.genesis)
     else:

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.text_files import load_text
-from flobc.chain.seeded_keys import SEEDED_NOISE_SALT
+from flobc.chain.seeded_keys import SEEDED_NOISE_SALT, derive_operator
 from flobc.config import yaml_loader
 from flobc.config.attack_notation import validate_counts
 from flobc.config.file_validation import read_model
@@ -23,7 +23,7 @@ from flobc.learning.user_code.plugins import pin_function
 from flobc.preparation.data_shards import Shards, find_common_examples
 from flobc.preparation.genesis_builder import PreparedChain, build_genesis, derive_identities, find_agreements
 from flobc.preparation.member_names import name_members
-from flobc.preparation.resolve import fit_to_model, resolve
+from flobc.preparation.resolve import fit_to_model, resolve, set_members
 from flobc.protocol.parameter_fields import PPM
 from flobc.research.attacks.registry import parse_validator_attack, read_attacks
 from flobc.research.simulation.network import Node
@@ -294,10 +294,14 @@ def check_simulation(
     return SimulationSpec(scenario, settings, task)
 
 
-def prepare_simulation(simulation: SimulationSpec, task: Task, shards: Shards | None = None) -> PreparedChain:
+def prepare_simulation(
+    simulation: SimulationSpec, task: Task, shards: Shards | None = None, secret_key_seed: int | None = None
+) -> PreparedChain:
     """Return the keys, the genesis and the first model. The genesis lacks the nodes that must be admitted later."""
     settings = simulation.settings
-    trainers, validators = derive_identities(settings)
+    trainers, validators = derive_identities(settings, secret_key_seed)
+    if secret_key_seed is not None and settings.params.admission.mode == "invite":
+        settings = set_members(settings, operator=derive_operator(secret_key_seed).public_key)
 
     # With an allowlist, a trainer that joins later is in the genesis already.
     is_allowlist = settings.params.admission.mode == "allowlist"
@@ -311,7 +315,7 @@ def prepare_simulation(simulation: SimulationSpec, task: Task, shards: Shards | 
     agreements = find_agreements(settings, task, trainers, shards)
     common = find_common_examples(settings, task) if shards is None else shards.common_examples
     genesis, initial_model = build_genesis(settings, task, first_trainers, first_validators, agreements, names, common)
-    if genesis.params.privacy.noise:
+    if genesis.params.privacy.noise and secret_key_seed is None:
         genesis = dataclasses.replace(genesis, salt=SEEDED_NOISE_SALT)
 
     fitted_settings = fit_to_model(settings, task, genesis.model)

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
 
-from flobc.adapters.filesystem.atomic_files import read_regular, remove_unfinished, write_atomically
+from flobc.adapters.filesystem.atomic_files import make_private, read_regular, remove_unfinished, write_atomically
 from flobc.adapters.filesystem.key_files import claim_unused
 from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.adapters.filesystem.stores import (
@@ -124,9 +124,9 @@ def open_trainer(settings: TrainerSettings, chain_id: bytes, spec: TrainerSpec) 
     key = spec.identity.public_key
     is_only_trainer = settings.trainers_per_process == 1
     spool_directory = settings.data / ("spool" if is_only_trainer else f"spool-{spec.index}")
-    residuals_directory = settings.data / "residuals" / key.hex()[:16]
+    residuals_directory = make_private(settings.data / "residuals") / key.hex()[:16]
 
-    spool_directory.mkdir(parents=True, exist_ok=True)
+    make_private(spool_directory)
     remove_unfinished(spool_directory)
     remove_unfinished(residuals_directory)
 

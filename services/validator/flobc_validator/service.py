@@ -22,7 +22,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from flobc.adapters.filesystem.atomic_files import remove_unfinished
+from flobc.adapters.filesystem.atomic_files import make_private, remove_unfinished
 from flobc.adapters.filesystem.decryption_key_store import FileSecrets
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals, FileSteps
 from flobc.adapters.grpc import BlobClient, BlobServer
@@ -374,6 +374,8 @@ def open_stores(settings: ValidatorSettings, genesis: Genesis) -> ValidatorStore
     Raises:
         UsageError: If FLOBC_INITIAL_MODEL does not have the first model.
     """
+    for name in ("payloads", "sketches", "reading", "secrets"):
+        make_private(settings.data / name)
     for name in ("payloads", "models", "steps", "journal", "sketches", "seals", "reading", "secrets"):
         (settings.data / name).mkdir(exist_ok=True)
         remove_unfinished(settings.data / name)
