@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.chain.locations import open_segments
+from flobc.chain.model_folder import is_model_folder, is_study_folder
 from flobc.chain.round_observers import Observer
 from flobc.chain.verification import VerifyReport, require_chain_id, require_complete
 from flobc.chain.verify_segments import verify_segments
@@ -22,7 +23,6 @@ from flobc.extras import explaining_missing_extras
 from flobc.learning.task_api.capabilities import has_members
 from flobc.learning.task_api.task import Task
 from flobc.learning.user_code import plugins
-from flobc.model_export.folder import is_model_folder, is_study_folder
 from flobc.preparation.resolve import resolve
 from flobc.research.simulation.run_result import Callback, RunResult
 from flobc.research.simulation.runner import run_chain

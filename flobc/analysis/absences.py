@@ -15,6 +15,7 @@ from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.messages import Join, Status, get_record_type
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.light_client import require_certified
+from flobc.protocol.versions import require_rules
 
 if TYPE_CHECKING:
     from flobc.chain.readers import ChainReader
@@ -134,6 +135,7 @@ def read_attendance(reader: ChainReader, height: int) -> Attendance:
     """
     if height == 0:
         return Attendance(reader.genesis.trainers)
+    require_rules(reader.genesis.version, "say which trainers were absent")
 
     block = reader.require_block(height)
     reader.light_client.require_certified(block.header, block.certificate)
@@ -143,6 +145,20 @@ def read_attendance(reader: ChainReader, height: int) -> Attendance:
         return Attendance(reader.genesis.trainers)
     core = decode_state(stored_state, block.header.state) if stored_state else replay_core(reader, block.header)
     return compute_attendance(reader.light_client.get_configuration(height + 1).params, core)
+
+
+def list_known_trainers(reader: ChainReader) -> set[bytes]:
+    """Return the first trainers, and all later ones with an update in a stored block. This needs no state.
+
+    Raises:
+        FlobcError: If a block is damaged or not certified.
+    """
+    trainers = set(reader.genesis.trainers)
+    is_reconfigured = reader.height > 0 and reader.require_block(reader.height).header.configured_at > 0
+    if is_reconfigured or reader.genesis.params.admission.mode != "allowlist":
+        counts, _ = read_trainer_rounds(reader, reader.height, bytes.hex)
+        trainers.update(bytes.fromhex(item.name) for item in counts)
+    return trainers
 
 
 def read_trainer_rounds(

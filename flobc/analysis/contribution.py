@@ -23,12 +23,14 @@ from dataclasses import dataclass
 import numpy as np
 import numpy.typing as npt
 
+from flobc.old_formats.contribution import divide_fall_plainly, has_plain_statement
 from flobc.protocol.blocks import FACTOR_ONE, Block, Body, Reason
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.messages import Measurement
 from flobc.protocol.params import ChainParams
 from flobc.protocol.quorum import get_fault_tolerance
 from flobc.protocol.update_protection import get_protection
+from flobc.protocol.versions import PROTOCOL_VERSION
 
 Floats = npt.NDArray[np.float64]
 
@@ -118,10 +120,11 @@ def find_obstacle(params: ChainParams) -> str | None:
     )
 
 
-def estimate_block(block: Block) -> list[tuple[bytes, Account]]:
+def estimate_block(block: Block, version: int = PROTOCOL_VERSION) -> list[tuple[bytes, Account]]:
     """Return, for each decision of a certified block, the update's trainer and an account with the update's value.
 
     An update is worth 0 if it was not scored, if the block took no step, or if too few validators stated novelties.
+    The formula is that of the chain's protocol ``version``.
     """
     header = block.header
     body = block.body
@@ -129,9 +132,13 @@ def estimate_block(block: Block) -> list[tuple[bytes, Account]]:
     values = np.zeros((len(header.validators), len(body.decisions)))
     is_unmeasured = False
     if body.passes and body.scored and header.model_step is not None:
-        estimates = _estimate_values(body)
-        # The median of the estimates stands in for the missing ones, so honest estimates must be the majority.
-        is_unmeasured = len(estimates) <= 2 * get_fault_tolerance(len(header.validators))
+        if has_plain_statement(version):
+            measurements = body.passes[-1].measurements.items()
+            estimates = {key: divide_fall_plainly(body, item, _compute_fall(item)) for key, item in measurements}
+        else:
+            estimates = _estimate_values(body)
+            # The median of the estimates stands in for the missing ones, so honest estimates must be the majority.
+            is_unmeasured = len(estimates) <= 2 * get_fault_tolerance(len(header.validators))
         if not is_unmeasured:
             values[:, body.scored] = _fill_absent(header.validators, estimates)
 

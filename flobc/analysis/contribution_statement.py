@@ -6,17 +6,23 @@ from flobc.analysis.contribution import Contribution, ContributionTotals, Statem
 from flobc.analysis.site_table import has_body
 from flobc.chain.readers import ChainReader
 from flobc.errors import UsageError
+from flobc.old_formats.contribution import PLAIN_MEANING, has_plain_statement
 from flobc.protocol.roles.light_client import require_certified
 from flobc.text.formatting import build_table, show_count
 
 TITLES = ("rank", "trainer", "contribution", "standard error", "updates", "used")
-MEANING = (
+_MEANING = (
     "A trainer's contribution is its reward: its part of the fall of the validators' loss, summed over the blocks. "
     "Only what is new in an update counts. The chain's steps, noise and a greater length earn nothing, and harm is "
     "charged. A low value does not prove bad intent, because unusual data can lower it too."
 )
 _MAX_SPANS = 5
 _MAX_DRAWN = 20
+
+
+def describe_meaning(version: int) -> str:
+    """Return what the contributions in a chain of this protocol version mean."""
+    return PLAIN_MEANING if has_plain_statement(version) else _MEANING
 
 
 def read_statement(
@@ -48,7 +54,8 @@ def read_statement(
         if block is None or not has_body(block):
             missing_heights.append(height)
         else:
-            totals.add(estimate_block(require_certified(reader.light_client, block, height)))
+            require_certified(reader.light_client, block, height)
+            totals.add(estimate_block(block, reader.genesis.version))
         if progress is not None:
             progress(height - first + 1, last - first + 1)
 
@@ -141,6 +148,6 @@ def build_card_section(reader: ChainReader, height: int, names: Mapping[bytes, s
         rows = [
             list_cells(item, names.get(item.trainer, f"`{item.trainer.hex()}`")) for item in statement.contributions
         ]
-        lines += ["", MEANING, "", *build_table(TITLES, rows)]
+        lines += ["", describe_meaning(reader.genesis.version), "", *build_table(TITLES, rows)]
         lines += ["", f"To recompute this table from the chain, run `flobc chain contribution PATH --to {height}`."]
     return "\n".join(lines) + "\n"

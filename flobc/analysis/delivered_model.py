@@ -12,7 +12,14 @@ from flobc.chain.best_model import find_best
 from flobc.chain.block_checks import read_certified_block
 from flobc.chain.readers import ChainReader
 from flobc.errors import DataError
+from flobc.old_formats.studies import delivers_unmeasured_last
+from flobc.protocol.blocks import Block
 from flobc.protocol.joint_scoring import read_loss
+
+
+def is_unmeasured_last(reader: ChainReader, last_block: Block) -> bool:
+    """Return whether the last model wins because its block states no loss."""
+    return last_block.header.loss is None and delivers_unmeasured_last(reader.genesis.version)
 
 
 def choose_height(reader: ChainReader) -> int:
@@ -31,7 +38,7 @@ def choose_height(reader: ChainReader) -> int:
         return last_height
 
     last_block = read_certified_block(reader, last_height)
-    if last_block.header.loss is None:
+    if is_unmeasured_last(reader, last_block):
         return last_height
 
     # A block measures its parent's model, so the losses of the best model are in the block after it.

@@ -158,5 +158,5 @@ def require_model_digest(genesis: Genesis, data: memoryview, digest: bytes, heig
     """
     spec = genesis.model
     expected_bytes = 4 * (spec.stored_size if digest == genesis.computed_tensors else spec.size)  # float32
-    if len(data) != expected_bytes or compute_encoded_digest(data, spec.chunk_size) != digest:
+    if len(data) != expected_bytes or compute_encoded_digest(data, spec.chunk_size, genesis.version) != digest:
         raise VerificationError(height, "AGG", f"the model stored as {digest.hex()[:12]} does not hash to that digest")

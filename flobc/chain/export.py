@@ -41,7 +41,7 @@ from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.roles.optimizer_access import list_public_vectors
 from flobc.protocol.update_protection import get_protection
-from flobc.protocol.versions import describe_format
+from flobc.protocol.versions import describe_format, require_rules
 
 
 def require_free(out: Path, force: bool) -> None:
@@ -144,6 +144,7 @@ def write_export(
 
     payload_reader = None
     if readable and reader.genesis.params.payloads == "encrypted":
+        require_rules(reader.genesis.version, "decrypt its updates")
         payload_reader = PayloadReader(reader.genesis, reader.keys, reader.secrets)
 
     num_blocks = reader.height - reader.first + 1
@@ -217,9 +218,10 @@ def _read_entries(
         yield END, [encode(reader.end)]
     yield MANIFEST, [_encode_json(_build_manifest(reader, head))]
 
+    genesis = reader.genesis
     for digest in sorted(models):
         model = reader.model(digest)
-        if model is not None and compute_model_digest(model, reader.genesis.model.chunk_size) != digest:
+        if model is not None and compute_model_digest(model, genesis.model.chunk_size, genesis.version) != digest:
             raise DataError(f"The model {digest.hex()[:12]} in {reader.name} is damaged; remove it and try again.")
         yield get_model_entry(digest), None if model is None else [encode_model(model)]
 

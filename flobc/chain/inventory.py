@@ -22,6 +22,7 @@ _BOOKKEEPING = re.compile(
         | (nodes|kafka|redis|keys|data|initial|best|traces)/    # a system's folders, which are named as a whole
         | [^/]+\.(block|model|payload|state|step|seal|plan|key|log|end|sig)
         | (settings|task|encoding|masks|sites|site_nodes|shards|system|manifest|tests|secrets|study|flobc-results)\.json
+        | names\.json                                           # of an earlier protocol version
         | rounds\.jsonl | machines\.txt | scenario\.yaml | common-examples\.npz
         | \.[^/]+ | \.git/.+                                    # hidden files of other tools
     )""",

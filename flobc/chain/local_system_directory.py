@@ -16,6 +16,7 @@ from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals
 from flobc.chain.run_directory import read_release
 from flobc.chain.validator_journal import ValidatorModels
 from flobc.errors import DataError, RemoteProtocolError, UsageError
+from flobc.host.documents import read_document
 from flobc.ports.stores import Payload
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.encoding import decode, encode
@@ -109,7 +110,7 @@ def load_plan(root: Path) -> SystemPlan:
     read_release(root)  # a later format may have another plan
 
     try:
-        plan = TypeAdapter(SystemPlan).validate_json((root / MARKER).read_bytes())
+        plan = TypeAdapter(SystemPlan).validate_json(read_document(root / MARKER))
         if plan.trainers_per_process < 1:
             raise ValueError(f"trainers_per_process is {plan.trainers_per_process}")
         return plan
@@ -197,10 +198,10 @@ def find_model(root: Path, genesis: Genesis, digest: bytes) -> Vector | None:
     return None
 
 
-def find_payload(root: Path, update: bytes) -> Payload | None:
+def find_payload(root: Path, genesis: Genesis, update: bytes) -> Payload | None:
     """Return a payload that a validator has stored, or None."""
     for folder in sorted(root.glob("nodes/validator-*/payloads")):
-        payload = FilePayloads(folder).get(update)
+        payload = FilePayloads(folder, version=genesis.version).get(update)
         if payload is not None:
             return payload
     return None

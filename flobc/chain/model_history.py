@@ -298,7 +298,7 @@ class ModelHistory:
             except PayloadFault as fault:
                 raise DataError(f"The step of block {entry.height} is damaged ({fault}).") from fault
 
-        if compute_model_digest(model, self._genesis.model.chunk_size) != digest:
+        if compute_model_digest(model, self._genesis.model.chunk_size, self._genesis.version) != digest:
             raise DataError(f"The steps after block {path.snapshot.height} do not give the model of block {height}.")
         return model
 

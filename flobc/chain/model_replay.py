@@ -4,12 +4,12 @@ from collections.abc import Mapping
 
 from flobc.adapters.filesystem.stores import encode_model
 from flobc.chain.block_checks import damage_breaks, require_model_digest
+from flobc.chain.payload_checks import load_payload
 from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, NotFoundError, ProtocolError, VerificationError
 from flobc.learning.task_api.task import Vector
 from flobc.node.aggregation import Sources, UpdateEngine
 from flobc.node.payload_encryption import PayloadReader
-from flobc.node.payload_transfer import is_complete
 from flobc.node.round_results import build_unchanged_result, get_inputs, get_optimizer_state
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import (
@@ -25,16 +25,16 @@ from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.merkle import verify_inclusion
-from flobc.protocol.messages import RoundResult, UpdateHeader, compute_update_id, verify_header
+from flobc.protocol.messages import RoundResult, UpdateHeader
 from flobc.protocol.roles.light_client import Certificate, LightClient
+from flobc.protocol.versions import require_rules
 
 
-def load_model(reader: ChainReader, engine: UpdateEngine, digest: bytes, height: int) -> Vector | None:
+def load_model(reader: ChainReader, digest: bytes, height: int) -> Vector | None:
     """Return a stored model after checking its digest.
 
     Args:
         reader: Where the model is stored.
-        engine: The engine whose genesis describes the model.
         digest: The model's digest.
         height: The height of the model's block. Only error messages use it.
 
@@ -47,7 +47,7 @@ def load_model(reader: ChainReader, engine: UpdateEngine, digest: bytes, height:
     with damage_breaks(height, "AGG"):
         model = reader.model(digest)
     if model is not None:
-        require_model_digest(engine.genesis, encode_model(model), digest, height)
+        require_model_digest(reader.genesis, encode_model(model), digest, height)
     return model
 
 
@@ -71,6 +71,7 @@ class ModelReplay:
     def __init__(
         self, reader: ChainReader, parent: Header | None = None, vectors: Mapping[bytes, Vector] | None = None
     ) -> None:
+        require_rules(reader.genesis.version, "recompute its models")
         self._reader = reader
         self._engine = UpdateEngine(reader.genesis, PayloadReader(reader.genesis, reader.keys, reader.secrets))
         self._parent = parent or build_initial_state(reader.genesis).head.header
@@ -149,51 +150,20 @@ class ModelReplay:
     def _load_vector(self, digest: bytes) -> bool:
         """Read a model or a moment into ``vectors``, unless it is there. Return whether it is there now."""
         if digest not in self.vectors:
-            vector = load_model(self._reader, self._engine, digest, self._parent.height)
+            vector = load_model(self._reader, digest, self._parent.height)
             if vector is None:
                 return False
             self.vectors[digest] = vector
         return True
 
     def _load_payload(self, height: int, update: bytes, header: UpdateHeader) -> Payload | None:
-        """Return an update's payload after checking it against ``header`` from the block, or None if it is not stored.
-
-        If the payload was also stored with exactly this header, the update is added to ``proven_updates``.
-        """
-        with damage_breaks(height, "ROUND-4"):
-            payload = self._reader.payload(update)
+        """Return an update's checked payload with ``header`` from the block, or None if it is not stored."""
+        payload = load_payload(self._reader, height, update, header)
         if payload is None:
             return None
-
-        # The caller has checked the header in the block's body, so an equal one needs no check.
-        short_update_id = update.hex()[:12]
-        has_certified_header = payload.header == header
-        if not has_certified_header:
-            _require_valid_header(height, update, payload.header)
-
-        signed_payload = Payload(header, payload.chunks)
-        if not is_complete(signed_payload):
-            raise VerificationError(
-                height,
-                "ROUND-4",
-                f"the stored chunks of update {short_update_id} do not hash to the root that its trainer signed",
-            )
-
-        if has_certified_header:
+        if payload.header == header:
             self.proven_updates.append(update)
-        return signed_payload
-
-
-def _require_valid_header(height: int, update: bytes, stored_header: UpdateHeader) -> None:
-    """Check that the header which is stored with a payload is that of this update, and that its trainer signed it."""
-    name = update.hex()[:12]
-    actual_id = compute_update_id(stored_header)
-    if actual_id != update:
-        raise VerificationError(
-            height, "ROUND-4", f"the payload stored as update {name} belongs to update {actual_id.hex()[:12]}"
-        )
-    if not verify_header(stored_header):
-        raise VerificationError(height, "WIRE-9", f"the signature stored with update {name} is not its trainer's")
+        return Payload(header, payload.chunks)
 
 
 def _name_vector(digest: bytes, header: Header) -> str:

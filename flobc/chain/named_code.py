@@ -14,7 +14,7 @@ import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
-from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
+from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings, load_stored_genesis
 from flobc.config.attack_notation import split_share
 from flobc.config.directories import get_state_home
 from flobc.errors import UsageError
@@ -144,7 +144,7 @@ def _list_code(root: Path, genesis: Genesis) -> list[tuple[str, str]]:
 
 def _get_mark(root: Path) -> Path:
     """Return the file in the user's home whose existence says that this directory is the user's own."""
-    genesis = load_genesis(root)
+    genesis = load_stored_genesis(root)
     facts = (str(root.resolve()), get_chain_id(genesis).hex(), _list_code(root, genesis))
     return get_state_home() / "own" / hashlib.sha256(json.dumps(facts).encode()).hexdigest()
 

@@ -5,6 +5,7 @@ import logging
 from flobc.chain.readers import ChainReader
 from flobc.chain.state_replay import replay_core
 from flobc.errors import FlobcError
+from flobc.old_formats.layouts import has_field
 from flobc.protocol.consensus.state import decode_state
 from flobc.protocol.messages import Join, get_record_type
 
@@ -26,7 +27,7 @@ def read_names(reader: ChainReader) -> dict[bytes, str]:
 
 def _read_later_names(reader: ChainReader) -> dict[bytes, str]:
     """Return the names of the nodes that came after the genesis, from the newest block's state."""
-    if reader.height == 0:
+    if reader.height == 0 or not has_field(reader.genesis, "names"):
         return {}
 
     block = reader.require_block(reader.height)

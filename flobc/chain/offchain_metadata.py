@@ -9,11 +9,14 @@ from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.text_files import load_json
 from flobc.chain.annotations import Annotations, SiteNodes
 from flobc.chain.local_system_directory import is_system_directory, load_plan
-from flobc.chain.run_directory import SITE_NODES, is_run_directory, load_genesis, load_settings
+from flobc.chain.run_directory import SITE_NODES, is_run_directory, load_settings, load_stored_genesis
 from flobc.chain.seeded_keys import derive_identity, load_key_seed
 from flobc.config.attack_notation import choose_slowdowns, name_attackers
 from flobc.config.process_names import name_by_number
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import DataError, UsageError
+from flobc.old_formats.layouts import has_field
+from flobc.old_formats.names import NAMES_FILE, read_names_file
 from flobc.text.formatting import show_text
 
 
@@ -23,13 +26,13 @@ def find_last_height(path: Path) -> int | None:
         return None
     if is_system_directory(path):
         return load_plan(path).rounds or None  # 0 means that training never ends
-    return load_settings(path, load_genesis(path).params).rounds
+    return load_settings(path, load_stored_genesis(path).params).rounds
 
 
 def find_annotations(path: Path) -> Annotations:
     """Return what a run's or system's directory says about its chain; nothing for other paths.
 
-    Its names are only those of the genesis.
+    Its names are only those of the genesis, or those beside a genesis that has none.
 
     Raises:
         DataError: A file of the directory is damaged.
@@ -37,10 +40,11 @@ def find_annotations(path: Path) -> Annotations:
     if not path.is_dir() or not is_run_directory(path):
         return Annotations()
 
-    genesis = load_genesis(path)
+    genesis = load_stored_genesis(path)
     settings = load_settings(path, genesis.params)
     sites = load_sites(path)
     is_system = is_system_directory(path)
+    names = genesis.names if has_field(genesis, "names") else _find_unsigned_names(path, settings, sites)
 
     site_names = [site.name for site in sites]
     try:
@@ -55,19 +59,29 @@ def find_annotations(path: Path) -> Annotations:
     if sites:
         keys_by_index = {index: site.trainer for index, site in enumerate(sites)}
     elif is_system:  # a system's keys do not follow from the seed
-        keys_by_index = _find_numbered_trainers(genesis.names, unusual_indices)
+        keys_by_index = _find_numbered_trainers(names, unusual_indices)
     else:
         keys_by_index = _derive_trainers(path, settings.seed, unusual_indices)
 
     attacks = {keys_by_index[index]: attack for index, attack in attackers.items() if index in keys_by_index}
     if not is_system:
-        return Annotations(genesis.names, attacks, rounds=find_last_height(path), run=path, is_run=True, sites=sites)
+        return Annotations(names, attacks, rounds=find_last_height(path), run=path, is_run=True, sites=sites)
 
     experiment = {
-        genesis.names[keys_by_index[index]]: _describe_behaviour(attackers.get(index), slowdowns.get(index))
+        names[keys_by_index[index]]: _describe_behaviour(attackers.get(index), slowdowns.get(index))
         for index in sorted(unusual_indices & keys_by_index.keys())
     }
-    return Annotations(genesis.names, attacks, rounds=find_last_height(path), sites=sites, experiment=experiment)
+    return Annotations(names, attacks, rounds=find_last_height(path), sites=sites, experiment=experiment)
+
+
+def _find_unsigned_names(path: Path, settings: ResolvedSettings, sites: Sequence[SiteNodes]) -> dict[bytes, str]:
+    """Return the nodes' names for a protocol version whose chains have none."""
+    if is_system_directory(path):
+        names = load_json(path / NAMES_FILE, read_names_file, "delete it") or {}
+    else:
+        keys = (derive_identity(settings.seed, "trainer", index).public_key for index in range(settings.trainers))
+        names = {key: name_by_number("trainer", index) for index, key in enumerate(keys)}
+    return names | {site.trainer: site.name for site in sites}
 
 
 def _derive_trainers(root: Path, seed: int, indices: Iterable[int]) -> dict[int, bytes]:

@@ -33,15 +33,17 @@ from flobc.adapters.filesystem.record_log import FileLog
 from flobc.adapters.filesystem.stores import FileBlocks, FileModels, FilePayloads, FileSeals, list_block_heights
 from flobc.adapters.filesystem.text_files import load_json_lines
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryLog, MemoryModels, MemoryPayloads, MemorySeals
+from flobc.chain.genesis_file import DecodeGenesis
 from flobc.chain.round_observers import TestReport
 from flobc.chain.seeded_keys import KEY_SEED_FILE
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import DataError, RemoteProtocolError, UsageError
 from flobc.learning.task_api.train_settings import TrainSettings, list_train_settings
+from flobc.old_formats.layouts import decode_stored_genesis, validate_stored_genesis
 from flobc.ports.stores import BlockStore, ModelStore, PayloadStore, RecordLog, SealStore
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
-from flobc.protocol.genesis import Genesis, decode_genesis, validate_genesis
+from flobc.protocol.genesis import Genesis, decode_genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams, omit_agreements
 from flobc.protocol.versions import describe_format, find_release, omit_format, read_format
@@ -191,15 +193,28 @@ def load_tests(root: Path) -> dict[int, TestReport]:
 
 
 def load_genesis(root: Path) -> Genesis:
-    """Return the genesis of a run.
+    """Return the genesis of a run or a system that this release can continue.
 
     Raises:
-        DataError: There is no run, or the genesis is damaged.
+        DataError: There is no run, or the genesis is damaged or has another protocol version.
     """
+    return _load_genesis(root, decode_genesis)
+
+
+def load_stored_genesis(root: Path) -> Genesis:
+    """Return the genesis of a run or a system that is only read. It may have an earlier protocol version.
+
+    Raises:
+        DataError: There is no run, or the genesis is damaged or has a version that this release cannot read.
+    """
+    return _load_genesis(root, decode_stored_genesis)
+
+
+def _load_genesis(root: Path, decode: DecodeGenesis) -> Genesis:
     if not is_run_directory(root):
         raise DataError(f"There is no run in {root}; start one with: flobc run --dir {root}")
     try:
-        return decode_genesis(read_regular(root / "genesis", _MAX_TEXT_BYTES) or b"", str(root), read_release(root))
+        return decode(read_regular(root / "genesis", _MAX_TEXT_BYTES) or b"", str(root), read_release(root))
     except (RemoteProtocolError, OSError) as error:
         raise DataError(f"The genesis in {root} is damaged ({error}); restore it from a copy or an export.") from error
 
@@ -230,6 +245,9 @@ def settings_to_json(settings: ResolvedSettings) -> dict[str, Any]:
     data["training"] = list_train_settings(settings.training)
     data |= {name: list(value) for name, value in data.items() if isinstance(value, tuple)}
     data["data_directory"] = None if settings.data_directory is None else str(settings.data_directory)
+    del data["start_from"]
+    if settings.start_from is not None:
+        data["start_from"] = str(settings.start_from)
     return data
 
 
@@ -266,10 +284,11 @@ def settings_from_json(data: Any, params: ChainParams) -> ResolvedSettings:
         if name in ("training", "sources") and not isinstance(value, dict):
             raise TypeError(f"{name}: expected an object")
 
-    directory = values.pop("data_directory", None)
+    for name in ("data_directory", "start_from"):
+        values[name] = None if values.get(name) is None else Path(values[name])
     values["training"] = TrainSettings(**data["training"])
     params = omit_agreements(params)  # settings have no keys; they name trainers by number or site
-    return ResolvedSettings(**values, params=params, data_directory=None if directory is None else Path(directory))
+    return ResolvedSettings(**values, params=params)
 
 
 @dataclass(frozen=True)
@@ -364,7 +383,7 @@ def require_usable(genesis: Genesis | None, name: str) -> Genesis:
         raise DataError(f"The ledger at {name} has no genesis; use another ledger.")
 
     try:
-        validate_genesis(genesis)
+        validate_stored_genesis(genesis)
     except UsageError as error:
         raise DataError(f"The genesis in {name} is damaged ({error}); restore it from a copy or an export.") from error
     return genesis

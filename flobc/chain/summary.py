@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
+from flobc.old_formats.changes import FormerReason
 from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Decision, Header, Reason, compute_header_digest
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import SCORE_ONE, Genesis, has_scores
@@ -18,7 +19,8 @@ from flobc.protocol.messages import Treatment
 from flobc.protocol.trust import WEIGHT_ONE
 from flobc.protocol.trust_policies import compute_trust_shares
 
-_REASONS = {
+_REASONS: dict[Reason | FormerReason, str] = {
+    **{reason: reason.value for reason in FormerReason},
     Reason.LOW_SCORE: "rejected for its score",
     Reason.FAULT: "rejected for a fault",
     Reason.SUPERSEDED: "replaced by a newer update",
@@ -248,7 +250,12 @@ def describe_outcome(decision: Decision | None) -> str:
 
 def explain_outcome(decision: Decision) -> str:
     """Return in a few plain words what happened to an update, and why."""
-    return _TREATMENTS[decision.treatment] if decision.reason is Reason.ACCEPTED else _REASONS[decision.reason]
+    return explain_reason(decision.reason) or _TREATMENTS[decision.treatment]
+
+
+def explain_reason(reason: Reason | FormerReason) -> str | None:
+    """Return in a few plain words why an update was not used, or None if it was accepted."""
+    return _REASONS.get(reason)
 
 
 def get_trust_shares(state: ChainState) -> dict[bytes, float]:
@@ -283,7 +290,7 @@ def describe_block(genesis: Genesis, block: Block) -> dict[str, object]:
         "unused": [
             describe_decision(genesis, item)
             for item in block.body.decisions
-            if item.is_left_out or item.reason is Reason.SUPERSEDED
+            if item.is_left_out or not (item.is_scored or item.is_rejected)
         ],
         "evidence": len(block.body.evidence),
     }

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from flobc.chain.seeded_keys import SEEDED_NOISE_SALT, SEEDED_SALT
+from flobc.chain.salts import has_seeded_keys, has_seeded_noise
 from flobc.protocol.blocks import Reconfigurations
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import ChainParams
@@ -14,12 +14,12 @@ from flobc.protocol.update_protection import get_protection
 def describe_readers(genesis: Genesis, reconfigurations: Reconfigurations = ()) -> str:
     """Return who could read the updates of a chain at any time in its life."""
     protection = get_protection(genesis.params)
-    if genesis.salt == SEEDED_NOISE_SALT:
+    if has_seeded_noise(genesis.salt):
         return "simulated; keys and noise follow from a scenario's seed, so the stated epsilon protects no data"
     if not protection.is_confidential:
         return "public"
 
-    is_seeded = genesis.salt == SEEDED_SALT
+    is_seeded = has_seeded_keys(genesis.salt)
     if protection.validators_read_updates:
         if is_seeded:
             return "encrypted; but the keys follow from a run's seed, so anyone with the log can read each one"

@@ -11,10 +11,13 @@ that is affected. If the log ends early or payloads are missing, the report list
 
 After Kafka was lost, the log begins with a later round (CHAIN-21). The blocks before it are checked like all others,
 except that no log leads to them.
+
+A chain of an earlier protocol version is checked without its rules (CHAIN-40): everything that is signed or hashed, but
+not whether the blocks follow from the log, or the models from the updates.
 """
 
 import dataclasses
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -38,6 +41,7 @@ from flobc.protocol.consensus.unmasking import find_unmasking_defect
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.messages import Ready, Seal, Signed, read_record
 from flobc.protocol.roles.light_client import LightClient, require_body
+from flobc.protocol.versions import PROTOCOL_VERSION, is_current_protocol, name_source, require_rules
 
 if TYPE_CHECKING:
     from flobc.chain.model_replay import ModelReplay
@@ -68,6 +72,8 @@ class VerifyReport:
         trainers: In how many of the verified blocks each trainer has an update, the one with the fewest first.
         files: How many files are ``proven``, and the paths of all others as the keys of ``unchecked``. Only ``verify``
             lists files.
+        protocol: The chain's protocol version. The log of an earlier one is not replayed, so all its blocks are
+            ``unlogged``.
     """
 
     chain: bytes
@@ -88,6 +94,7 @@ class VerifyReport:
     readers: str = ""
     trainers: tuple[TrainerRounds, ...] = ()
     files: Inventory = dataclasses.field(default_factory=Inventory, compare=False)
+    protocol: int = PROTOCOL_VERSION
 
     @property
     def complete(self) -> bool:
@@ -171,12 +178,17 @@ def build_chain_inventory(
 def require_complete(report: VerifyReport) -> None:
     """Check that no requested check was skipped.
 
-    Blocks from ledgers are accepted without the log, because a quorum of validators signed them.
+    Blocks from ledgers are accepted without the log, because a quorum of validators signed them. So are those of an
+    earlier protocol version.
 
     Raises:
         IncompleteError: The log ends too early, or a model could not be recomputed.
+        OldVersionError: Models of an earlier protocol version were to be recomputed.
     """
-    if report.unlogged and report.has_log:
+    if report.certificate_only:
+        require_rules(report.protocol, "recompute its models; verify without --full")
+
+    if report.unlogged and report.has_log and is_current_protocol(report.protocol):
         raise IncompleteError(
             report.unlogged[0],
             "complete verification",
@@ -201,8 +213,19 @@ def count_blocks(heights: Sequence[int]) -> str:
     return f"{len(heights)} blocks from {heights[0]} to {heights[-1]}"
 
 
+def describe_old_rules(version: int) -> str:
+    """Return what verification cannot check in a chain of an earlier protocol version."""
+    return (
+        f"This chain has the old protocol version {version}. Only {name_source(version)} can replay its log, and so "
+        "check that scores, weights and trust follow from the votes, and the models from the updates."
+    )
+
+
 def describe_skipped(report: VerifyReport, missing: str) -> list[str]:
     """Return a warning for each kind of check that was skipped. ``missing`` says why a model was not recomputed."""
+    if not is_current_protocol(report.protocol):
+        return [describe_old_rules(report.protocol)]
+
     warnings = []
     if report.unlogged:
         warnings.append(
@@ -301,6 +324,8 @@ class Verification:
         self._reader = reader
         self._counted_height = counted_height
         self._progress = progress
+        self._is_full = full
+        self._has_rules = is_current_protocol(reader.genesis.version)
         self.state = reader.begin()
 
         self._light_client = LightClient(reader.genesis)
@@ -310,7 +335,7 @@ class Verification:
             self._light_client.jump(start_block.header, start_block.certificate)
 
         self._base_height = 0  # only the models above it are recomputed
-        self._replay = self._build_model_replay(base) if full else None
+        self._replay = self._build_model_replay(base) if full and self._has_rules else None
 
         # What the next block is checked with.
         self._parent = start_block.header
@@ -331,6 +356,7 @@ class Verification:
         self._unstored_heights: list[int] = []
         self._log_lost: list[int] = []
         self._stored_vectors: set[bytes] = set()
+        self._proven_updates: list[bytes] = [] if self._replay is None else self._replay.proven_updates
 
     @property
     def vectors(self) -> dict[bytes, Vector]:
@@ -358,7 +384,10 @@ class Verification:
         self._require_chain_id()
         self._check_stored_vectors(0, self._reader.genesis.first_vectors)
 
-        self._fold_log()
+        if self._has_rules:
+            self._fold_log()
+        else:
+            deque(self._read_records(), maxlen=0)  # reading a record checks its checksum
         if self.state.height < self._reader.height:
             self._check_unlogged()
         self.trainer_rounds.update(dict.fromkeys(self.state.core.trainers, 0))  # those that joined and stayed silent
@@ -382,11 +411,12 @@ class Verification:
             reconfigurations=tuple(item.header.height for item in self._light_client.reconfigurations),
             readers=describe_readers(self._reader.genesis, self._light_client.reconfigurations),
             trainers=list_trainer_rounds(self.trainer_rounds, self.state.get_name),
+            protocol=self._reader.genesis.version,
         )
 
     def build_inventory(self, proven: Iterable[str]) -> Inventory:
         """Return the reader's files after ``run``. The caller has checked the files ``proven``."""
-        payloads = () if self._replay is None else map(get_payload_entry, self._replay.proven_updates)
+        payloads = map(get_payload_entry, self._proven_updates)
         return build_chain_inventory(
             self._reader, self._stored_vectors, (*proven, *payloads), is_replayed=not self._unlogged_heights
         )
@@ -544,10 +574,10 @@ class Verification:
 
     def _check_model(self, block: Block) -> None:
         """Check a block's result and its stored vectors, and make it the parent of the next block."""
-        defect = find_result_defect(self._params, self._parent, block)
-        defect = defect or find_unmasking_defect(self._params, block.body)
-        if defect is not None:
-            raise VerificationError(block.height, *defect)
+        if self._has_rules:
+            self._check_result(block)
+        else:
+            self._check_payloads(block)
 
         if self._counted_height < block.height <= self._reader.height:
             self.trainer_rounds.update(list_block_trainers(block))
@@ -563,6 +593,26 @@ class Verification:
 
         if self._progress is not None:
             self._progress(block.height, max(block.height, self._reader.height))
+
+    def _check_result(self, block: Block) -> None:
+        """Check that the rules can give a block's result."""
+        defect = find_result_defect(self._params, self._parent, block)
+        defect = defect or find_unmasking_defect(self._params, block.body)
+        if defect is not None:
+            raise VerificationError(block.height, *defect)
+
+    def _check_payloads(self, block: Block) -> None:
+        """Check that a block's stored updates are the signed ones. Without the rules, no later check reads them."""
+        from flobc.chain.payload_checks import load_payload  # noqa: PLC0415 - loads numpy
+
+        for decision, header in zip(block.body.decisions, block.body.headers, strict=True):
+            payload = load_payload(self._reader, block.height, decision.update, header)
+            if payload is not None and payload.header == header:
+                self._proven_updates.append(decision.update)
+
+        if self._is_full:
+            self._certificate_only.append(block.height)
+            self.gaps[block.height] = Gap(lacks_base=False, updates=())
 
     def _recompute_model(self, replay: ModelReplay, block: Block) -> None:
         """Recompute a block's model, or note what is missing for that."""

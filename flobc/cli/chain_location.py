@@ -14,6 +14,7 @@ from flobc.chain.annotations import Annotations
 from flobc.chain.archived_chain import join_archive
 from flobc.chain.genesis_file import load_genesis_file
 from flobc.chain.locations import open_location, parse_ledgers
+from flobc.chain.model_folder import CHAIN, FOLDS, is_study_folder
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.cli.click_extensions import argument, bundle, option, stack
 from flobc.cli.release_location import ReleaseLocation, declare_release_options
@@ -22,7 +23,6 @@ from flobc.cli.shared_options import ANY_PATH, FILE, PATH
 from flobc.config.value_types import expand_path, text
 from flobc.errors import UsageError
 from flobc.learning.user_code.plugins import allow_rules
-from flobc.model_export.folder import CHAIN, FOLDS, is_study_folder
 from flobc.protocol.genesis import Genesis
 
 if TYPE_CHECKING:

@@ -11,10 +11,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from flobc.chain.model_folder import is_exported_model
 from flobc.cli.click_extensions import Decorator, bundle, flag, option
 from flobc.cli.shared_options import NAME, PATH
 from flobc.config.parameters import OPTIONS, PARAMETERS, Given, Parameter, list_options
-from flobc.config.value_types import accept_plain, expand_path, path, text
+from flobc.config.value_types import accept_plain, expand_path, text
 from flobc.errors import UsageError
 from flobc.learning.data.loader import TABLES, DataOptions, count_groups, list_chat_files
 from flobc.learning.data.partitioning import BY_SITE
@@ -25,8 +26,12 @@ from flobc.text.did_you_mean import suggest
 
 _MAX_TRAINERS = 50
 """With more groups, each trainer gets several, unless ``--trainers`` says otherwise."""
-RUN_PARAMETERS = tuple(item for item in OPTIONS.values() if not item.declared.is_rare)
-SERVICE_PARAMETERS = tuple(item for item in list_options("system") if item.name not in ("rounds", "attack"))
+_START_FROM = PARAMETERS["start_from"]
+"""Its option is among those of the user's own data, because it can decide how that data is read."""
+RUN_PARAMETERS = tuple(item for item in OPTIONS.values() if not item.declared.is_rare and item is not _START_FROM)
+SERVICE_PARAMETERS = tuple(
+    item for item in list_options("system") if item.name not in ("rounds", "attack") and item is not _START_FROM
+)
 """Each command for systems has its own ``--rounds``, and only ``flobc up`` starts attackers."""
 CHAIN_PARAMETERS = tuple(item for item in SERVICE_PARAMETERS if item.is_of_chain or item.is_steerable)
 """What a plan can change."""
@@ -147,9 +152,7 @@ own_data_options = bundle(
     option(
         "--schema", PATH, "the data dictionary, from flobc data describe; beside the data", section=_OWN_DATA_SECTION
     ),
-    option(
-        "--start-from", path("MODEL"), "an exported model to continue, with its encoding", section=_OWN_DATA_SECTION
-    ),
+    _declare(_START_FROM),
 )
 """Gives a command ``own_data: OwnData``."""
 
@@ -176,6 +179,12 @@ def add_own_data(given: Given, own_data: OwnData, task_or_data: str | None = Non
         data = find_data(task_or_data)
         if data is None:
             given = {**given, "task": task_or_data}
+
+    # A no-code task names an export itself. With any other start, only the maker of the genesis reads the model.
+    start = own_data.start_from
+    if start is not None and (data is None or not is_exported_model(start)):
+        given = {**given, "start_from": start}
+        own_data = dataclasses.replace(own_data, start_from=None)
 
     if data is None:
         for name, value in dataclasses.asdict(own_data).items():

@@ -9,11 +9,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.adapters.filesystem.site_requests import SiteFiles
+from flobc.chain.model_folder import CHAIN
 from flobc.cli.click_extensions import bundle, option, stack
 from flobc.cli.release_location import ReleaseLocation, declare_release_options
 from flobc.cli.shared_options import DIR
 from flobc.errors import TransientError, UsageError
-from flobc.model_export.folder import CHAIN
 from flobc.ports.sites import SiteClient
 from flobc.protocol.versions import require_current_protocol
 from flobc.studies.site.directory import POLICY, RESULTS

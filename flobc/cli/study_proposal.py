@@ -8,6 +8,7 @@ from typing import Any
 
 from flobc.adapters.filesystem.site_requests import SiteFiles
 from flobc.adapters.filesystem.stores import encode_model
+from flobc.chain.model_folder import MODEL, is_study_folder
 from flobc.cli.click_extensions import argument, bundle, command, flag, option
 from flobc.cli.output import Console, print_fields
 from flobc.cli.run_options import (
@@ -35,12 +36,11 @@ from flobc.config.value_types import (
 from flobc.errors import UsageError
 from flobc.learning.task_api.common_examples import EXAMPLES_PER_CLASS
 from flobc.learning.task_api.task import Vector
-from flobc.model_export.folder import is_study_folder
 from flobc.ports.sites import SiteClient
 from flobc.studies.rules.board import MAX_OPEN_PROPOSALS
 from flobc.studies.rules.masked_sums import list_variations
 from flobc.studies.site.audit_log import describe_proposal
-from flobc.studies.site.directory import MODEL, name_given_vector
+from flobc.studies.site.directory import name_given_vector
 from flobc.studies.site.earlier_model import Origin, export_last_model, load_origin
 from flobc.studies.site.overview import Overview, StudyView
 from flobc.studies.site.proposal_disclosure import Sample, find_sample, require_other_data
@@ -398,7 +398,7 @@ def _find_origin(client: SiteClient, overview: Overview, start_from: Path, root:
         origin = load_origin(model_path, federation_id)
 
         source_study = overview.find_study(origin.study.proposal.name) if origin.study else None
-        is_delivered = source_study is None or source_study.model == origin.digest
+        is_delivered = origin.is_delivered and (source_study is None or source_study.model == origin.digest)
         return dataclasses.replace(origin, is_delivered=is_delivered)
 
     view = find_study(overview, start_from.name)

@@ -64,6 +64,13 @@ class ResolvedSettings:
         "a shipped task (flobc list tasks), or your own as mine.py or package.module:object",
         text("a task", metavar="TASK"),
     )
+    start_from: Path | None = _declare(
+        _RUN,
+        None,
+        "begin with the last certified model of a run, a system or an export, or with an exported model; with the same "
+        "task or none, that chain's settings are the defaults",
+        path("MODEL"),
+    )
     trainers: int = _declare(
         _RUN, 6, "number of trainers, each with its own shard of the data", minimum=1, maximum=1_000_000
     )

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from flobc.explorer.sqlite_index import Index, Row
+from flobc.old_formats.changes import FormerReason
 
 PAGE = 50
 MAX_POINTS = 400
@@ -13,7 +14,7 @@ MAX_POINTS = 400
 RATE_BLOCKS = 20
 """Number of newest blocks from which the rounds per minute are computed."""
 MIN_PREFIX = 4
-UNUSED = ("superseded", "left out")
+UNUSED = ("superseded", "left out", *(reason.name.lower() for reason in FormerReason))
 """Outcomes of updates that were neither accepted nor rejected."""
 MAX_FOUND = 20
 RECENT_UPDATES = 10
@@ -134,12 +135,15 @@ class Queries:
         """Return a page of trainers, from most to least trust, at the newest height with a known state.
 
         The page begins at the position ``first``. The numbers of updates and the mean score are over all blocks.
+        If no state is known, the trainers are those with an update, and have no share.
         """
         rows = self._index.select(
-            "SELECT trainer, share, probation, SUM(score) / SUM(number) score,"
+            "WITH listed AS (SELECT trainer, share, probation FROM trust WHERE height = (SELECT MAX(height) FROM trust)"
+            " UNION SELECT trainer, NULL, 0 FROM outcomes WHERE NOT EXISTS (SELECT 1 FROM trust))"
+            " SELECT trainer, share, probation, SUM(score) / SUM(number) score,"
             " COALESCE(SUM(number) FILTER (WHERE outcome = 'accepted'), 0) accepted,"
             f" COALESCE(SUM(number) FILTER (WHERE outcome NOT IN {('accepted', *UNUSED)}), 0) rejected"
-            " FROM trust LEFT JOIN outcomes USING (trainer) WHERE height = (SELECT MAX(height) FROM trust)"
+            " FROM listed LEFT JOIN outcomes USING (trainer)"
             " GROUP BY trainer ORDER BY share DESC, trainer LIMIT ? OFFSET ?",
             PAGE + 1,
             first,
@@ -148,6 +152,10 @@ class Queries:
         older = first + PAGE if len(rows) > PAGE else None
         newer = max(0, first - PAGE) if first else None
         return Page(rows[:PAGE], older, newer)
+
+    def list_trainers_with_updates(self) -> list[bytes]:
+        """Return the keys of the trainers with an update in any block."""
+        return [row["trainer"] for row in self._index.select("SELECT DISTINCT trainer FROM outcomes")]
 
     def count_outcomes(self, trainer: bytes) -> Sequence[Row]:
         """Return, for each outcome, the number and the mean score of a trainer's updates."""

@@ -13,8 +13,9 @@ from starlette.responses import HTMLResponse, JSONResponse, RedirectResponse, Re
 
 from flobc.analysis.absences import compute_attendance
 from flobc.analysis.contribution import find_obstacle
-from flobc.analysis.contribution_statement import MEANING, choose_extremes, describe_range, list_cells
+from flobc.analysis.contribution_statement import choose_extremes, describe_meaning, describe_range, list_cells
 from flobc.chain.influence_bounds import describe_influence
+from flobc.chain.summary import explain_reason
 from flobc.chain.update_readers import describe_readers
 from flobc.config.process_names import list_process_names
 from flobc.errors import VerificationError
@@ -25,11 +26,13 @@ from flobc.explorer.standings import describe_standing
 from flobc.explorer.state import Explorer
 from flobc.explorer.svg_charts import Bar, Series, draw_bars, draw_chart
 from flobc.learning.privacy.accountant import get_epsilon
-from flobc.protocol.blocks import Block, UpdateProof, compute_header_digest, find_update_proof
+from flobc.old_formats.layouts import list_later_fields, list_members
+from flobc.protocol.blocks import Block, Decision, UpdateProof, compute_header_digest, find_update_proof
 from flobc.protocol.consensus.erasure import count_forgetting
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import SCORE_ONE, get_chain_id
 from flobc.protocol.trust import WEIGHT_ONE
+from flobc.protocol.versions import is_current_protocol
 
 MAX_QUERY = 200
 MAX_NAME = 20
@@ -132,6 +135,17 @@ def is_own_page(request: Request) -> bool:
     return origin is None or origin == "null" or urlsplit(origin).netloc == request.headers.get("host")
 
 
+def _describe_old_layouts(version: int) -> dict[str, object] | None:
+    """Return as JSON data how an earlier protocol version differs from the layouts that browsers know, or None."""
+    if is_current_protocol(version):
+        return None
+    reasons = list_members(Decision, "reason", version)
+    return {
+        "lacks": list_later_fields(version),
+        "reasons": [(reason.name.lower().replace("_", " "), explain_reason(reason)) for reason in reasons],
+    }
+
+
 class Pages:
     """Request handlers of one explorer.
 
@@ -142,13 +156,12 @@ class Pages:
         self._explorer = explorer
         self._queries = explorer.queries
         self._genesis = encode(explorer.reader.genesis)
+        self._old_layouts = _describe_old_layouts(explorer.reader.genesis.version)
 
     async def overview(self, _: Request) -> Response:
         """The learning curve, the shares, a status line, and the newest blocks and updates."""
         explorer = self._explorer
-        core = explorer.follower.core
-        trainers = explorer.reader.genesis.trainers if core is None else core.trainers
-        influence = describe_influence(explorer.configuration.params, trainers)
+        influence = describe_influence(explorer.configuration.params, explorer.list_trainers())
         readers = describe_readers(explorer.reader.genesis, explorer.reader.light_client.reconfigurations)
         return self._render_page("overview.html", live=explorer.render_live(), influence=influence, readers=readers)
 
@@ -182,6 +195,7 @@ class Pages:
         next_row = self._queries.read_block(height + 1)
         return JSONResponse(
             {
+                "old": self._old_layouts,
                 "header": encode(block.header).hex(),
                 "seals": [encode(seal).hex() for seal in block.certificate],
                 "reconfigurations": await run_in_threadpool(self._encode_reconfigurations, block),
@@ -235,6 +249,7 @@ class Pages:
         votes = block.body.votes[index] if index < len(block.body.votes) else None
         return JSONResponse(
             {
+                "old": self._old_layouts,
                 "header": encode(proof.header).hex(),
                 "seals": [encode(seal).hex() for seal in proof.certificate],
                 "reconfigurations": await run_in_threadpool(self._encode_reconfigurations, block),
@@ -325,7 +340,7 @@ class Pages:
             obstacle=None,
             statement=statement,
             is_shortened=first_summed > first,
-            meaning=MEANING,
+            meaning=describe_meaning(explorer.reader.genesis.version),
             covered=describe_range(statement),
             trust_shares=self._queries.read_trust_shares(last),
             rows=[(contribution, list_cells(contribution, "")) for contribution in statement.contributions],

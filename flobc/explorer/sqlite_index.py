@@ -248,6 +248,7 @@ class Index:
     def __init__(self, genesis: Genesis, directory: Path | None = None) -> None:
         self._first_configuration = get_first_configuration(genesis)
         self._has_scores = has_scores(genesis)
+        self._version = genesis.version
         self._file = IndexFile(directory, get_chain_id(genesis))
         self._path = self._file.path
         is_reused = self._file.open_or_clear()
@@ -465,7 +466,7 @@ class Index:
                     "configured_at": account.configured_at,
                     "unmeasured": account.unmeasured,
                 }
-                for place, (trainer, account) in enumerate(estimate_block(block))
+                for place, (trainer, account) in enumerate(estimate_block(block, self._version))
             ]
             self._insert("accounts", rows)
 

@@ -44,6 +44,7 @@ from flobc.protocol.names import is_numbered
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.quorum import get_quorum
 from flobc.protocol.roles.light_client import LightClient
+from flobc.protocol.versions import is_current_protocol, name_source
 from flobc.study_proof.participation import describe_delivered
 from flobc.version import __version__
 
@@ -163,7 +164,7 @@ class Explorer:
         directory: Where the index is stored. By default, it is in a temporary directory.
         meter: Gets the explorer's metrics.
         annotations: What trainers do on purpose, the height at which training ends, and the chain's study. The
-            explorer takes all names from the chain itself.
+            chain's own names replace these.
 
     Raises:
         UsageError: If the directory cannot be used.
@@ -207,6 +208,7 @@ class Explorer:
             "count_doubted": count_doubted,
             "PPM": PPM,
             "is_trusted": is_trusted,
+            "old_source": None if is_current_protocol(genesis.version) else name_source(genesis.version),
             "study": annotations.study,
             "source_name": reader.name,
             "version": __version__,
@@ -220,12 +222,19 @@ class Explorer:
     @property
     def annotations(self) -> Annotations:
         """The given annotations, with the names that the chain has given so far."""
-        return replace(self._annotations, names=self.follower.names)
+        return replace(self._annotations, names={**self._annotations.names, **self.follower.names})
 
     @property
     def configuration(self) -> Configuration:
         """The validators and params that are in force after the newest indexed block."""
         return self._client.get_configuration(self.index.height + 1)
+
+    def list_trainers(self) -> Collection[bytes]:
+        """Return the chain's trainers. Without a state, these are the first ones and all with an update."""
+        core = self.follower.core
+        if core is not None:
+            return core.trainers
+        return {*self.reader.genesis.trainers, *self.queries.list_trainers_with_updates()}
 
     def start(self) -> None:
         """Start to follow the chain."""
@@ -369,7 +378,8 @@ class Explorer:
 
     def _describe_convergence(self) -> list[str]:
         """Return the text for a converged model in parts, of which every second one is a command; else nothing."""
-        if not read_convergence(self.index):
+        # The text says how to continue or end the training, which this release cannot do for an old chain.
+        if not is_current_protocol(self.reader.genesis.version) or not read_convergence(self.index):
             return []
 
         # Viewers must not learn the paths of this machine.
@@ -380,8 +390,7 @@ class Explorer:
     def _describe_overview(self) -> dict[str, Any]:
         """Return the template values for the part of the overview page that changes with the chain."""
         health = self.describe_health()
-        core = self.follower.core
-        trainers = self.reader.genesis.trainers if core is None else core.trainers
+        trainers = self.list_trainers()
         return {
             **health,
             "trainers": len(trainers),

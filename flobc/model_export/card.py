@@ -17,10 +17,13 @@ from flobc.chain.summary import read_header_metrics
 from flobc.chain.trainer_rounds import describe_others
 from flobc.chain.update_readers import describe_readers
 from flobc.config.run_parameters import describe_site_scores
-from flobc.errors import FlobcError
-from flobc.learning.data.task_uri import PREFIX, has_time, parse_data_name
+from flobc.errors import FlobcError, OldVersionError
+from flobc.learning.data.task_uri import has_time
+from flobc.preparation.earlier_model import starts_from_model
 from flobc.preparation.resolve import describe_params
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import PICO
+from flobc.protocol.versions import is_current_protocol
 from flobc.study_proof.participation import list_study_facts
 from flobc.study_proof.stored_study import read_annotations
 from flobc.text.formatting import build_table, escape_markdown
@@ -77,7 +80,7 @@ def build_card(
     sections.append(library_card[text_start:])
     sections.append(_describe_outputs(manifest.get("encoding", {})))
     if study is None:
-        sections.append(_describe_results(results, manifest["task"]))
+        sections.append(_describe_results(results, reader.genesis))
     else:
         sections.append(_describe_study_results(reader, annotations))
 
@@ -126,7 +129,7 @@ def _describe_sites(reader: ChainReader, sites: Sequence[SiteNodes], height: int
 
     params = reader.light_client.get_configuration(height).params
     note = describe_site_scores(params, sum(site.validator is not None for site in sites))
-    if note:
+    if note and is_current_protocol(reader.genesis.version):
         paragraphs.append(f"{note.capitalize()}.")
     return "\n\n".join(paragraphs)
 
@@ -147,7 +150,7 @@ def _describe_outputs(encoding: Mapping[str, Any]) -> str:
     return ""
 
 
-def _describe_results(results: Sequence[Mapping[str, Any]] | str, task: str) -> str:
+def _describe_results(results: Sequence[Mapping[str, Any]] | str, genesis: Genesis) -> str:
     """Return the card's section with the test results. If ``results`` is a text, it says why there are none."""
     if isinstance(results, str):
         return (
@@ -156,8 +159,7 @@ def _describe_results(results: Sequence[Mapping[str, Any]] | str, task: str) -> 
         )
 
     opening = "The export measured this model on the run's test set. The chain does not certify them."
-    kind, _, options = task.partition(":")
-    if kind == PREFIX and parse_data_name(options).start_from:
+    if starts_from_model(genesis):
         opening += (
             " The run started from an earlier model. If that model was trained on examples of this test set, the "
             "results are too good."
@@ -231,6 +233,8 @@ def _describe_trainers(reader: ChainReader, height: int, annotations: Annotation
     labels = _label_nodes(annotations)
     try:
         attendance = read_attendance(reader, height)
+    except OldVersionError as error:
+        return f"## Trainers\n\n{error}"
     except FlobcError:
         return f"## Trainers\n\nThe export could not read the state of block {height}, which says who took part."
 

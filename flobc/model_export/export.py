@@ -15,9 +15,9 @@ from safetensors.numpy import save
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.stores import encode_model
 from flobc.chain.annotations import SiteNodes
-from flobc.chain.block_checks import read_certified_block
+from flobc.chain.certified_models import read_model_with_block
 from flobc.chain.export import require_free, writing
-from flobc.chain.model_replay import ModelReplay, load_model
+from flobc.chain.model_folder import BLOCKS, CARD, FORMAT, GENESIS, MANIFEST, VECTOR
 from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.party_files import new_directory, require_new
@@ -28,7 +28,6 @@ from flobc.learning.task_api.capabilities import ExplainedTask, ExportableTask, 
 from flobc.learning.task_api.task import Splits, Task, Vector
 from flobc.model_export.card import NO_TEST_SET, add_ends, build_card
 from flobc.model_export.computed_tensors import list_replacements
-from flobc.model_export.folder import BLOCKS, CARD, FORMAT, GENESIS, MANIFEST, VECTOR
 from flobc.model_export.proof import (
     ABSENT,
     CONVERTED,
@@ -38,10 +37,9 @@ from flobc.model_export.proof import (
     write_study,
 )
 from flobc.model_export.signature import sign_folder
-from flobc.node.aggregation import UpdateEngine
+from flobc.old_formats.model_digest import has_raw_leaves
 from flobc.preparation.genesis_builder import validate_same_model
-from flobc.protocol.blocks import EMPTY_BODY, Block
-from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.blocks import Block
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis, place_tensors
 from flobc.protocol.versions import describe_format
@@ -61,7 +59,7 @@ logger = logging.getLogger(__name__)
 HOW_TO_CHECK = (
     "1. The vector file holds the model as little-endian float32 numbers; 'tensors' lists the coordinates of each "
     "tensor. Split the file into pieces of 4 * chunk_size bytes. The RFC 6962 Merkle root (SHA-256) whose leaves are "
-    "the BLAKE3 digests of the pieces is model_digest.",
+    "{leaves} is model_digest.",
     "2. 'header' is the canonical encoding of the block's header, which contains model_digest. header_digest is the "
     "SHA-256 of the byte 14, the text 'flobc/1/Header' and the bytes of 'header'.",
     "3. 'certificate' lists seals. Each is an Ed25519 signature over the byte 12, the text 'flobc/1/Seal', chain (32 "
@@ -117,7 +115,7 @@ def export_model(
     for path in (out, vector_file, manifest_file):
         require_free(path, force)
 
-    block, model = _load_model(reader, height, rebuild=rebuild)
+    block, model = read_model_with_block(reader, height, rebuild=rebuild)
     tensors = _encode_tensors(reader, model, task, encoding)
     manifest = _build_manifest(reader, block, task, encoding)
     manifest["files"] = {
@@ -170,7 +168,7 @@ def export_folder(
     """
     require_new(out)
     study = find_study(reader)
-    block, model = _load_model(reader, height, rebuild=True)
+    block, model = read_model_with_block(reader, height, rebuild=True)
     manifest = _build_manifest(reader, block, task)
 
     # Measure first, because saving frees the task's base model. A text instead of results says why there are none.
@@ -271,83 +269,6 @@ def _describe_tensor_files(folder: Path, genesis: Genesis, model: Vector) -> dic
         return {CONVERTED: True}
 
 
-def read_model(reader: ChainReader, height: int | None = None) -> Vector:
-    """Return the certified model of ``height`` (default: the newest), of shape (D,).
-
-    Raises:
-        UsageError: The height is invalid.
-        DataError: The model is neither stored nor recomputable.
-        VerificationError: A block or a model is invalid.
-    """
-    _, model = _load_model(reader, height, rebuild=True)
-    return model
-
-
-def _load_model(reader: ChainReader, height: int | None, *, rebuild: bool) -> tuple[Block | None, Vector]:
-    """Return the certified block of ``height`` (None for height 0) and its model, of shape (D,).
-
-    If ``rebuild`` is True and the model is not stored, it is recomputed from the newest stored model before it.
-    """
-    height = reader.height if height is None else height
-    if not 0 <= height <= reader.height:
-        raise UsageError(f"There is no block {height} in {reader.name}; choose a height from 0 to {reader.height}.")
-
-    # Go back until a block's vectors are stored, and collect the blocks that must then be replayed.
-    engine = UpdateEngine(reader.genesis)
-    lowest_height = 0 if rebuild else height
-    blocks_to_replay: list[Block] = []
-    for base_height in range(height, lowest_height - 1, -1):
-        base_block = _read_block(reader, base_height) if base_height > 0 else None
-        base_header = build_initial_state(reader.genesis).head.header if base_block is None else base_block.header
-
-        # Replaying from an earlier block also needs its other vectors, such as the moments of the server optimiser.
-        needed_digests = (base_header.model,) if base_height == height else base_header.vectors
-        base_vectors = _load_vectors(reader, engine, needed_digests, base_height)
-        if base_vectors is not None:
-            break
-        if base_block is not None:
-            blocks_to_replay.append(base_block)
-    else:
-        earlier = " It cannot be recomputed either, because no earlier model is stored." if rebuild else ""
-        raise DataError(
-            f"The model of height {height} is not stored in {reader.name}.{earlier} Choose a newer block, or a copy "
-            "of the chain with that model."
-        )
-
-    replay = ModelReplay(reader, base_header, base_vectors)
-    for block in reversed(blocks_to_replay):
-        missing_data = replay.advance(block)
-        if missing_data is not None:
-            raise DataError(
-                f"The model of height {block.height} is not stored in {reader.name} and cannot be recomputed "
-                f"({missing_data}); choose another height or a copy with payloads."
-            )
-
-    if not blocks_to_replay:
-        return base_block, replay.vectors[base_header.model]
-    requested_block = blocks_to_replay[0]
-    return requested_block, replay.vectors[requested_block.header.model]
-
-
-def _load_vectors(
-    reader: ChainReader, engine: UpdateEngine, digests: Sequence[bytes], height: int
-) -> dict[bytes, Vector] | None:
-    """Return these checked vectors of the block at ``height`` by digest, or None if any of them is not stored."""
-    results = {digest: load_model(reader, engine, digest, height) for digest in digests}
-    vectors = {digest: vector for digest, vector in results.items() if vector is not None}
-    return vectors if len(vectors) == len(results) else None
-
-
-def _read_block(reader: ChainReader, height: int) -> Block:
-    """Return a certified block. Of the best model's block, a ledger may have kept only header and certificate."""
-    best = reader.read_kept_best() if height < reader.first else None
-    if best is None or best.height != height:
-        return read_certified_block(reader, height)
-
-    reader.light_client.require_certified(best.block.header, best.block.certificate)
-    return Block(best.block.header, best.block.certificate, EMPTY_BODY)
-
-
 def _encode_tensors(
     reader: ChainReader, model: Vector, task: Task | None, encoding: Mapping[str, Any] | None = None
 ) -> bytes:
@@ -388,10 +309,11 @@ def _build_manifest(
     has_encoding = encoding is not None
     holds_frozen_tensors = has_encoding if task is None else has_capability(task, ExportableTask)
 
+    leaves = "the pieces" if has_raw_leaves(reader.genesis.version) else "the BLAKE3 digests of the pieces"
     manifest: dict[str, Any] = {
         **describe_format(FORMAT),
         **describe_model(reader.genesis, None if block is None else block.certified_header, reconfigurations),
-        "how_to_check": list(HOW_TO_CHECK),
+        "how_to_check": [step.format(leaves=leaves) for step in HOW_TO_CHECK],
         "holds_frozen_tensors": holds_frozen_tensors,
     }
     if encoding is not None:

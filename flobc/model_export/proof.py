@@ -14,33 +14,34 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from flobc.adapters.filesystem.stores import decode_model
+from flobc.adapters.filesystem.stores import MAX_BLOCK_BYTES
 from flobc.analysis.site_table import SiteTable, SiteTotals
 from flobc.chain.annotations import SiteNodes
 from flobc.chain.block_checks import damage_breaks
 from flobc.chain.genesis_file import load_genesis_file
 from flobc.chain.inventory import Inventory, build_inventory, list_files, require_regular_files
+from flobc.chain.model_folder import BLOCKS, FORMAT, GENESIS, MANIFEST, PAGE, RESULTS_MANIFEST, VECTOR
+from flobc.chain.model_manifest import certify_headers, read_manifest, read_vector
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.base import STUDY
 from flobc.chain.run_directory import require_usable
 from flobc.chain.trainer_rounds import list_block_trainers
 from flobc.chain.verification import require_chain_id
 from flobc.errors import DataError, IncompleteError, ProtocolError, UsageError, VerificationError, VersionError
+from flobc.host.documents import read_document, require_size
 from flobc.learning.data.task_uri import ENCODING, format_encoding
 from flobc.learning.frameworks.tensor_files import WEIGHTS, TensorReport, compare_tensors, has_plain_header
 from flobc.learning.privacy.accountant import get_epsilon
-from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_files import find_other_file, list_model_files
-from flobc.learning.task_api.task import Vector, compute_tensor_digest
+from flobc.learning.task_api.task import compute_tensor_digest
 from flobc.learning.user_code.importing import REQUIREMENTS
-from flobc.model_export.folder import BLOCKS, FORMAT, GENESIS, MANIFEST, PAGE, RESULTS_MANIFEST, VECTOR
 from flobc.model_export.signature import SIGNATURE
+from flobc.old_formats.layouts import decode_stored, decode_stored_genesis
 from flobc.protocol.blocks import Block, CertifiedHeader, Header, Reconfigurations, compute_header_digest
-from flobc.protocol.certificates import find_configuration, require_quorum, verify_certified_headers
-from flobc.protocol.encoding import decode, encode, tagged
+from flobc.protocol.certificates import find_configuration, require_quorum
+from flobc.protocol.encoding import encode, tagged
 from flobc.protocol.genesis import Genesis, get_chain_id, place_tensors
 from flobc.protocol.identity import short_id
-from flobc.protocol.messages import Seal
 from flobc.protocol.quorum import get_quorum
 from flobc.protocol.roles.light_client import require_body, require_certified
 from flobc.protocol.versions import find_release, read_format
@@ -216,10 +217,10 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
     height = 0  # for errors, until the manifest is read
     try:
         _require_no_results(folder)
-        manifest, head, claimed_reconfigurations = _read_manifest(folder)
+        manifest, head, claimed_reconfigurations = read_manifest(folder, genesis.version)
         height = 0 if head is None else head.header.height
         # The model's own block may be a reconfiguration too, but only earlier ones apply to it.
-        certified_reconfigurations = _certify_headers(genesis, claimed_reconfigurations, head)
+        certified_reconfigurations = certify_headers(genesis, claimed_reconfigurations, head)
         reconfigurations = tuple(item for item in certified_reconfigurations if item.header.height < height)
 
         _validate_claims(manifest, describe_model(genesis, head, reconfigurations))
@@ -268,19 +269,13 @@ def _read_genesis(folder: Path, chain_id: bytes | None) -> tuple[Genesis, str | 
     """Return the folder's genesis, which must have the id ``chain_id`` if given, and the release that wrote it."""
     try:
         release = _read_release(folder)
-        genesis = require_usable(load_genesis_file(folder / GENESIS, release), str(folder))
+        genesis = require_usable(load_genesis_file(folder / GENESIS, release, decode_stored_genesis), str(folder))
     except VersionError as error:
         _require_genesis_digest(folder, chain_id)
         raise type(error)(f"{error} Nothing was checked, so it may also be forged.") from error
 
     require_chain_id(genesis, chain_id)
     return genesis, release
-
-
-def _certify_headers(genesis: Genesis, claimed: Reconfigurations, head: CertifiedHeader | None) -> Reconfigurations:
-    """Check the certificates of the reconfigurations and of the model's header. Return the proved reconfigurations."""
-    headers = claimed if head is None else (*claimed, head)
-    return verify_certified_headers(genesis, get_chain_id(genesis), (), headers)
 
 
 def _build_inventory(folder: Path, report: ModelReport) -> Inventory:
@@ -304,7 +299,7 @@ def _build_inventory(folder: Path, report: ModelReport) -> Inventory:
         unproven_parts[BLOCKS] = "its first blocks are missing"
 
     if report.study is not None:
-        proven_files.update(_list_study_files(report.study), list_proven((folder / STUDY).read_bytes()))
+        proven_files.update(_list_study_files(report.study), list_proven(read_document(folder / STUDY)))
         proven_files.update(get_record_path(Status, name) for name in report.statuses)
         unproven_parts |= list_missing(Status, report.study, report.statuses)
     return build_inventory(present_files, proven_files, unproven_parts)
@@ -313,7 +308,7 @@ def _build_inventory(folder: Path, report: ModelReport) -> Inventory:
 def _read_release(folder: Path) -> str | None:
     """Return the release that the manifest names. A later format raises VersionError."""
     try:
-        manifest = json.loads((folder / MANIFEST).read_bytes())
+        manifest = json.loads(read_document(folder / MANIFEST))
         read_format(FORMAT, manifest, str(folder / MANIFEST))
     except VersionError:
         raise
@@ -325,7 +320,11 @@ def _read_release(folder: Path) -> str | None:
 def _require_genesis_digest(folder: Path, chain_id: bytes | None) -> None:
     """Check the chain id without decoding the genesis. This exposes a forger who claims another version."""
     path = folder / GENESIS
-    if chain_id and path.is_file() and hashlib.sha256(tagged(Genesis.__name__, path.read_bytes())).digest() != chain_id:
+    if (
+        chain_id
+        and path.is_file()
+        and hashlib.sha256(tagged(Genesis.__name__, read_document(path))).digest() != chain_id
+    ):
         raise VerificationError(0, "CHAIN-1", f"this is not the expected chain {chain_id.hex()}; get another copy.")
 
 
@@ -343,13 +342,13 @@ def _read_study(folder: Path, genesis: Genesis, federation_id: bytes | None) -> 
             raise DataError(f"the folder has no {STUDY}, so nothing ties this model to a federation")
         return None
 
-    study = read_study((folder / STUDY).read_bytes(), genesis, STUDY, federation_id)
+    study = read_study(read_document(folder / STUDY), genesis, STUDY, federation_id)
 
     agreed_files = _list_study_files(study)
     present_names = {path.relative_to(folder).as_posix() for path in folder.glob("study/**/*") if path.is_file()}
     names_to_compare = agreed_files.keys() | {name for name in present_names if not _is_metadata(name)}
     for name in sorted(names_to_compare):
-        if name not in present_names or (folder / name).read_bytes() != agreed_files.get(name):
+        if name not in present_names or read_document(folder / name) != agreed_files.get(name):
             raise DataError(f"{name!r} is not the code or schema to which the sites consented")
     return study
 
@@ -363,30 +362,6 @@ def _validate_consented(study: StartedStudy, height: int, reconfigurations: Reco
     if reconfigurations and reconfigurations[0].header.height + 1 not in history.heights:
         raise DataError(f"a plan may have added trainers, and {BLOCKS} lacks the blocks that would show it")
     validate_trainers(study, history.trained)
-
-
-def _read_manifest(folder: Path) -> tuple[dict[str, Any], CertifiedHeader | None, Reconfigurations]:
-    """Return the manifest, the model's header (None at height 0) and the reconfigurations, all unchecked."""
-    try:
-        manifest = json.loads((folder / MANIFEST).read_bytes())
-        read_format(FORMAT, manifest, MANIFEST)
-        manifest["files"] = {**manifest["files"]}  # raises TypeError unless it is a mapping
-        reconfigurations = tuple(decode(CertifiedHeader, bytes.fromhex(item)) for item in manifest["reconfigurations"])
-        if manifest["header"] is None:
-            return manifest, None, reconfigurations
-
-        header = decode(Header, bytes.fromhex(manifest["header"]))
-        digest = compute_header_digest(header)
-        seals = tuple(
-            Seal(
-                header.chain, bytes.fromhex(item["validator"]), header.height, digest, bytes.fromhex(item["signature"])
-            )
-            for item in manifest["certificate"]
-        )
-    except (ValueError, TypeError, KeyError, RecursionError, ProtocolError) as error:
-        raise DataError(f"{MANIFEST} is damaged ({error})") from error
-
-    return manifest, CertifiedHeader(header, seals), reconfigurations
 
 
 def _validate_claims(manifest: Mapping[str, Any], proved: Mapping[str, Any]) -> None:
@@ -430,16 +405,9 @@ def _validate_model_files(folder: Path, genesis: Genesis, manifest: Mapping[str,
             raise DataError(f"the chain's model has no file {name!r}")
 
 
-def _read_vector(folder: Path, genesis: Genesis, digest: str) -> Vector:
-    vector = decode_model((folder / VECTOR).read_bytes(), VECTOR)
-    if len(vector) != genesis.model.size or compute_model_digest(vector, genesis.model.chunk_size).hex() != digest:
-        raise DataError(f"{VECTOR} is not the certified model")
-    return vector
-
-
 def _check_tensors(folder: Path, genesis: Genesis, manifest: Mapping[str, Any]) -> TensorReport | None:
     """Check the vector, and the tensors in the files. Return None if the manifest says that these are converted."""
-    vector = _read_vector(folder, genesis, manifest["model_digest"])
+    vector = read_vector(folder, genesis, manifest["model_digest"])
     if manifest.get(CONVERTED):
         return None
 
@@ -456,14 +424,16 @@ def read_folder_blocks(folder: Path) -> Iterator[Block]:
         DataError: The file of the blocks is damaged.
         OSError: It is missing or unreadable.
     """
+    version = load_genesis_file(folder / GENESIS, decode=decode_stored_genesis).version
     size_bytes = (folder / BLOCKS).stat().st_size
     with (folder / BLOCKS).open("rb") as file:
         while length := file.read(_LENGTH_BYTES):
             length_bytes = int.from_bytes(length, "big")
             if length_bytes > size_bytes - file.tell():
                 raise DataError(f"{BLOCKS} is damaged (it ends within a block)")
+            require_size(f"A block in {BLOCKS}", length_bytes, MAX_BLOCK_BYTES)
             try:
-                yield decode(Block, file.read(length_bytes))
+                yield decode_stored(Block, file.read(length_bytes), version)
             except ProtocolError as error:
                 raise DataError(f"{BLOCKS} is damaged ({error})") from error
 

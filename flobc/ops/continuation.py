@@ -4,30 +4,30 @@ The new genesis has the members, params and training settings that were in force
 so operators who each run the command get the same chain id. Keys can stay, because each signature names its chain.
 """
 
-import hashlib
 import shutil
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.stores import FileModels
+from flobc.chain.certified_models import read_model
 from flobc.chain.local_system_directory import SHARDS_FILE, load_plan, save_plan
 from flobc.chain.named_code import mark_own
 from flobc.chain.readers import ChainReader
 from flobc.chain.run_directory import MARKER, SITE_NODES
-from flobc.chain.seeded_keys import SEEDED_NOISE_SALT, SEEDED_SALT
+from flobc.chain.salts import compute_continuation_salt
 from flobc.chain.state_replay import replay_core
 from flobc.errors import DataError, UsageError
 from flobc.learning.task_api.common_examples import FILE_NAME as COMMON_EXAMPLES_FILE
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.task import Vector
-from flobc.model_export.export import read_model
 from flobc.protocol.blocks import Header, compute_header_digest
 from flobc.protocol.consensus.node_names import get_names
 from flobc.protocol.consensus.state import CoreState, decode_state
-from flobc.protocol.encoding import encode, tagged
+from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis, validate_genesis
 from flobc.protocol.names import is_valid_name
+from flobc.protocol.versions import require_rules
 from flobc.study_proof.stored_study import find_study
 
 
@@ -58,6 +58,7 @@ def build_continuation(reader: ChainReader) -> Continuation:
         FlobcError: If the block is not certified, or its model or state is missing.
     """
     old_genesis = reader.genesis
+    require_rules(old_genesis.version, "keep its members and rules; begin a new chain from its model with --start-from")
     if (study := find_study(reader)) is not None:
         proposal = study.proposed.proposal
         command = describe_study_continuation(proposal.name, proposal.dataset, proposal.rounds, reader.height)
@@ -70,14 +71,9 @@ def build_continuation(reader: ChainReader) -> Continuation:
     # A name that the chain has numbered, such as lab#2, is not valid in a genesis (CHAIN-50, CHAIN-51).
     names = {key: name for key, name in get_names(old_genesis, core).items() if key in members and is_valid_name(name)}
 
-    salt = hashlib.sha256(tagged("Continuation", compute_header_digest(header))).digest()
-    # These salts mark a chain whose keys can be guessed. The new chain has the same keys, so it keeps the mark.
-    if old_genesis.salt in (SEEDED_SALT, SEEDED_NOISE_SALT):
-        salt = old_genesis.salt
-
     genesis = replace(
         old_genesis,
-        salt=salt,
+        salt=compute_continuation_salt(old_genesis.salt, compute_header_digest(header)),
         initial_model=header.model,
         validators=configuration.validators,
         trainers=trainers,

@@ -8,12 +8,14 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
+from flobc.chain.salts import compute_start_salt
 from flobc.chain.seeded_keys import SEEDED_SALT, derive_identity
 from flobc.config.process_names import name_by_number
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import NO_SIZES, NO_TRAINERS, SHARD_SIZES
 from flobc.errors import ParameterError, UsageError
 from flobc.learning.data.task_uri import ENCODING
+from flobc.learning.data.task_uri import resolve as resolve_path
 from flobc.learning.privacy.dp_sgd import require_gradients
 from flobc.learning.task_api.calls import get_chain_metric
 from flobc.learning.task_api.capabilities import (
@@ -47,12 +49,27 @@ from flobc.node.seeds import derive_seed
 from flobc.numerics.flat_vectors import check_model
 from flobc.ports.stores import MAX_MODEL_BYTES
 from flobc.preparation.data_shards import Shards, build_shards, find_common_examples, find_source, get_groups
+from flobc.preparation.earlier_model import (
+    EarlierChain,
+    find_task_export,
+    fit_earlier_model,
+    read_earlier_model,
+    read_file_head,
+)
 from flobc.preparation.member_names import NO_NAMES, GivenNames, name_members
 from flobc.preparation.presets import WARNINGS
-from flobc.preparation.resolve import CHUNK_SIZE, fit_to_model
+from flobc.preparation.resolve import CHUNK_SIZE, describe_params, fit_to_model
 from flobc.protocol.chain_metric import validate_metric
 from flobc.protocol.consensus.trainer_sampling import count_sample
-from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec, place_tensors, validate_agreements, validate_codec
+from flobc.protocol.genesis import (
+    Genesis,
+    ModelSpec,
+    TensorSpec,
+    get_chain_id,
+    place_tensors,
+    validate_agreements,
+    validate_codec,
+)
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams, set_known_to_differ, set_sizes
 from flobc.protocol.update_protection import (
@@ -296,14 +313,15 @@ def build_genesis(
     metric = get_chain_metric(task)
     rehearse_export(task, settings.task, spec, find_source(settings.data_directory, settings.seed))
     computed = pack_computed(task.model_info())
-    initial_model = compute_first_model(task, spec, settings.seed)
+    initial_model, earlier_head = _choose_first_model(settings, task, spec)
+    salt = _choose_salt(settings, validator_keys)
 
     genesis = Genesis(
         version=PROTOCOL_VERSION,
         name=task.name,
         task=settings.task,
         training=encode_train_settings(settings.training),
-        salt=_choose_salt(settings, validator_keys),
+        salt=salt if earlier_head is None else compute_start_salt(salt, earlier_head),
         model=spec,
         initial_model=compute_model_digest(initial_model, spec.chunk_size),
         validators=validator_keys,
@@ -319,6 +337,41 @@ def build_genesis(
 
     _warn_of_risks(genesis, task, settings.preset)
     return genesis, initial_model
+
+
+def _choose_first_model(settings: ResolvedSettings, task: Task, spec: ModelSpec) -> tuple[Vector, bytes | None]:
+    """Return a new chain's first model, and the head of the earlier chain if it starts from one."""
+    if settings.start_from is not None:
+        earlier = read_earlier_model(settings.start_from)
+        vector = check_model(fit_earlier_model(earlier, spec), build_layout(spec))
+        if earlier.chain is not None:
+            _warn_of_start(earlier.chain, settings)
+        return vector, earlier.head
+
+    # A no-code task loads an export itself, because every party needs that export's encoding.
+    vector = compute_first_model(task, spec, settings.seed)
+    export = find_task_export(settings.task)
+    if not export:
+        return vector, None
+    path = resolve_path(export, find_source(settings.data_directory, settings.seed).directory)
+    return vector, read_earlier_model(path).head if path.is_dir() else read_file_head(path)
+
+
+def _warn_of_start(chain: EarlierChain, settings: ResolvedSettings) -> None:
+    """Say which model a new chain begins with, and which rules differ from those of that model's chain."""
+    old_params = describe_params(chain.params)
+    changes = [
+        f"{name} {value} instead of {old_params[name]}"
+        for name, value in describe_params(settings.params).items()
+        if old_params.get(name, value) != value
+    ]
+    logger.warning(
+        "This new chain begins with model %d of chain %s%s. Test examples on which it has trained flatter it%s.",
+        chain.height,
+        get_chain_id(chain.genesis).hex()[:12],
+        f", and has {', '.join(changes)}" if changes else "",
+        ", and its epsilon adds to this chain's" if chain.params.privacy.noise else "",
+    )
 
 
 def _warn_of_risks(genesis: Genesis, task: Task, preset: str) -> None:

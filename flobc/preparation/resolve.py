@@ -53,7 +53,9 @@ from flobc.learning.user_code.plugins import pin_rule
 from flobc.learning.user_code.task_code import validate_same_code, warn_of_other_versions
 from flobc.preparation import privacy_defaults
 from flobc.preparation.codec_choice import choose_codec, is_convolutional
+from flobc.preparation.inherited_settings import list_inherited
 from flobc.preparation.presets import ADAM_LEARNING_RATE, ADAPTABLE, IMPLIED, MASKED_WITH_SGD, PRESETS, WITH_LOCAL_ADAM
+from flobc.preparation.stored_encoding import restore_encoding
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import ModelSpec
@@ -138,7 +140,10 @@ def resolve(
             _get_checked_suggestions(task, stored_settings.trainers, user_values)
     else:
         stored_settings = ResolvedSettings()
-        values, task = _resolve_new(user_values, task, purpose)
+        inherited = list_inherited(user_values, purpose, GIVEN) if "start_from" in user_values else {}
+        values, task = _resolve_new(inherited | user_values, task, purpose)
+        if "start_from" in user_values and purpose not in WITH_SERVICES:
+            restore_encoding(user_values["start_from"], task)
 
     return Resolution(_build_settings(stored_settings, values, user_values, purpose), task)
 
@@ -737,6 +742,11 @@ def set_members(
         validators=validators or settings.validators,
         params=dataclasses.replace(settings.params, admission=admission),
     )
+
+
+def set_start(settings: ResolvedSettings, start_from: Path | None) -> ResolvedSettings:
+    """Return the settings with another source of the first model."""
+    return dataclasses.replace(settings, start_from=start_from)
 
 
 def end_at(settings: ResolvedSettings, height: int) -> ResolvedSettings:

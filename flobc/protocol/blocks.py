@@ -138,7 +138,7 @@ class Decision:
     @property
     def is_scored(self) -> bool:
         """Whether the update competed for a share: it has no fault, and is not superseded."""
-        return self.reason not in (Reason.FAULT, Reason.SUPERSEDED)
+        return self.reason in (Reason.ACCEPTED, Reason.LOW_SCORE, Reason.LOW_TRUST) or self.is_held_back
 
     @property
     def is_rejected(self) -> bool:

@@ -52,6 +52,13 @@ class _Fixed:
     size: int
 
 
+@dataclasses.dataclass(frozen=True)
+class Codes:
+    """An enumeration whose byte is the position of a value in ``members``, for a layout that numbers it otherwise."""
+
+    members: tuple[Any, ...]
+
+
 U8 = Annotated[int, _Width(1)]
 U16 = Annotated[int, _Width(2)]
 U32 = Annotated[int, _Width(4)]
@@ -282,6 +289,18 @@ def _enumeration(cls: type[enum.IntEnum]) -> _Form:
     return _Form(write, read, 1, _Packed("B", members={int(member): member for member in cls}))
 
 
+def _coded(members: tuple[Any, ...]) -> _Form:
+    """Return the form of a value that is one of ``members``: one byte with its position."""
+
+    def read(reader: _Reader) -> Any:
+        byte = reader.take(1)[0]
+        if byte >= len(members):
+            raise RemoteProtocolError("WIRE-4", expected="a known code", actual=str(byte))
+        return members[byte]
+
+    return _Form(lambda out, value: out.append(bytes([members.index(value)])), read, 1)
+
+
 def _sequence(item: _Form) -> _Form:
     """Return the form of a tuple: a 4-byte count, and then each item in the form ``item``."""
 
@@ -441,6 +460,9 @@ def _build_record_form(cls: type[Any], skip_last: bool) -> _Form:
     signature_field = names[-1] if issubclass(cls, Signable) and not skip_last else None
 
     def write(out: list[bytes], value: Any) -> None:
+        if type(value) is not cls:  # a subclass has the layout of an earlier protocol version
+            _record_form(type(value), skip_last).write(out, value)
+            return
         if signature_field is not None:
             out.append(value.covered)
             fields[signature_field].write(out, getattr(value, signature_field))
@@ -496,6 +518,8 @@ def _form(hint: Any) -> _Form:
     arguments = typing.get_args(hint)
     if origin is Annotated:
         layout = arguments[1]
+        if isinstance(layout, Codes):
+            return _coded(layout.members)
         return _integer(layout) if isinstance(layout, _Width) else _fixed(layout.size)
     if origin is Literal:
         return _literal(arguments)

@@ -10,7 +10,7 @@ from collections.abc import Collection, Sequence
 from math import prod
 from typing import Literal, Protocol
 
-from flobc.errors import RemoteProtocolError, UsageError
+from flobc.errors import OldVersionError, RemoteProtocolError, UsageError
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric, validate_metric
 from flobc.protocol.encoding import U16, U32, U64, Digest, Key, compute_digest, decode
 from flobc.protocol.identity import validate_public_key
@@ -27,7 +27,7 @@ from flobc.protocol.params import (
 )
 from flobc.protocol.sync_schemes import SyncParams, get_scheme
 from flobc.protocol.update_protection import get_protection, validate_protection
-from flobc.protocol.versions import has_other_version, require_current_protocol
+from flobc.protocol.versions import describe_protocol, has_other_version, is_readable, require_current_protocol
 
 MAX_RANK = 16
 """Largest number of dimensions of a tensor.
@@ -230,7 +230,7 @@ class Genesis:
 
 
 def decode_genesis(data: bytes, source: str, release: str | None = None) -> Genesis:
-    """Return the genesis in these bytes (CHAIN-31).
+    """Return the genesis of a chain whose rules this release has (CHAIN-31).
 
     Args:
         data: The encoded genesis.
@@ -244,7 +244,13 @@ def decode_genesis(data: bytes, source: str, release: str | None = None) -> Gene
     subject = f"The chain in {source}"
     # Another version may have another layout, so it is refused before decoding could call it damaged.
     if has_other_version(data):
-        require_current_protocol(int.from_bytes(data[:2], "big"), subject, release)
+        version = int.from_bytes(data[:2], "big")
+        if is_readable(version):
+            raise OldVersionError(
+                f"{subject} has {describe_protocol(version)}. This release reads its files, and continues its last "
+                "model as a new chain with --start-from (`flobc docs compatibility`)."
+            )
+        require_current_protocol(version, subject, release)
 
     genesis = decode(Genesis, data)
     require_current_protocol(genesis.version, subject, release)
@@ -263,7 +269,7 @@ def validate_genesis(genesis: Genesis) -> None:
         UsageError: It cannot. The message names the field, what was expected and what was found.
     """
     require_current_protocol(genesis.version, subject="The genesis")
-    _validate_model_and_members(genesis)
+    validate_model_and_members(genesis)
 
     params = genesis.params
     validate_protection(params, validators=len(genesis.validators))  # what masking and noise require of the params
@@ -273,8 +279,12 @@ def validate_genesis(genesis: Genesis) -> None:
     validate_agreements(params, where="genesis")  # what members agreed about single trainers, such as their sizes
 
 
-def _validate_model_and_members(genesis: Genesis) -> None:
-    """Check the digests of code and common examples, the model, the metric, and the members' keys and names."""
+def validate_model_and_members(genesis: Genesis) -> None:
+    """Check the digests of code and common examples, the model, the metric, and the members' keys and names.
+
+    Raises:
+        UsageError: One of them is invalid.
+    """
     for subject, digest in (("task's code", genesis.code), ("common examples", genesis.common_examples)):
         if len(digest) not in (0, 32):
             raise UsageError(

@@ -1,6 +1,7 @@
 """The versions of the protocol and of files, and the answer to data of another version (CHAIN-31, CHAIN-40).
 
-A release reads only the chains, models and studies of its own protocol version. For older ones, it names their release.
+A release applies only the rules of its own protocol version. It reads the chains, models and studies of all earlier
+releases (``flobc.old_formats``). For what it cannot do with them, it names the source that can.
 """
 
 import re
@@ -44,6 +45,23 @@ RELEASES = {
 }
 """All releases, oldest first. ``make version`` adds the next one."""
 
+COMMITS = {
+    1: "c66b04a88",
+    2: "28d360009",
+    3: "31fa09ec2",
+    4: "d07d21849",
+    5: "6fe245742",
+    6: "4dfe27617",
+    7: "90e85f67e",
+    8: "577f7b42d",
+    9: "32a24efb0",
+    10: "10bcb80c8",
+    11: "28ea0d0a",
+    12: "af662738",
+    13: "c3d07e7d7",
+}
+"""For each protocol version, a commit of this repository that has its rules."""
+
 
 def has_other_version(data: bytes) -> bool:
     """Return whether these bytes begin like a genesis of another protocol version. Each version may change the rest.
@@ -56,6 +74,11 @@ def has_other_version(data: bytes) -> bool:
 def is_current_protocol(version: int) -> bool:
     """Return whether this release runs chains of this protocol version."""
     return version == PROTOCOL_VERSION
+
+
+def is_readable(version: int) -> bool:
+    """Return whether this release reads the data of this protocol version: its own, or that of an earlier release."""
+    return is_current_protocol(version) or (version < PROTOCOL_VERSION and find_protocol_release(version) is not None)
 
 
 def find_protocol_release(version: int) -> str | None:
@@ -86,13 +109,21 @@ def describe_protocol(version: int, release: str | None = None) -> str:
     if is_unknown(version):
         return f"protocol version {version}, which is unknown and needs {_name_later(release)} ({this_software})"
 
-    needed_release = find_protocol_release(version)
-    if needed_release is not None:
-        return f"the old protocol version {version}, which needs FLoBC {needed_release} ({this_software})"
+    if find_protocol_release(version) is not None:
+        return f"the old protocol version {version}, which needs {name_source(version)} ({this_software})"
     return (
-        f"the old protocol version {version}, which no release has, so it needs the source that wrote it "
+        f"the old protocol version {version}, which no release has, so it needs {name_source(version)} "
         f"({this_software})"
     )
+
+
+def name_source(version: int) -> str:
+    """Name the release and the commit that have the rules of an earlier protocol version."""
+    release = find_protocol_release(version)
+    commit = COMMITS.get(version)
+    if release is None:
+        return "the source that wrote it" if commit is None else f"the source of commit {commit}"
+    return f"FLoBC {release}" if commit is None else f"FLoBC {release} from commit {commit}"
 
 
 def require_current_protocol(version: int, subject: str, release: str | None = None) -> None:
@@ -110,6 +141,22 @@ def require_current_protocol(version: int, subject: str, release: str | None = N
     if not is_current_protocol(version):
         error = UnknownVersionError if is_unknown(version) else OldVersionError
         raise error(f"{subject} has {describe_protocol(version, release)}.")
+
+
+def require_rules(version: int, action: str) -> None:
+    """Check that this release has the rules of data that it reads.
+
+    Args:
+        version: The protocol version of the data.
+        action: What needs the rules, such as "replay its log".
+
+    Raises:
+        OldVersionError: The version is an earlier one.
+    """
+    if not is_current_protocol(version):
+        raise OldVersionError(
+            f"This chain has the old protocol version {version}, so only {name_source(version)} can {action}."
+        )
 
 
 def describe_format(name: str) -> dict[str, str | int]:

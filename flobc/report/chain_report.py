@@ -4,20 +4,21 @@ import itertools
 import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.text_files import load_json
 from flobc.analysis import contribution, contribution_statement
-from flobc.analysis.absences import compute_attendance
+from flobc.analysis.absences import compute_attendance, list_known_trainers
 from flobc.analysis.problem_notices import NoticeWatch, list_sentences
 from flobc.analysis.sample_masks import SampleMasks, load_masks
 from flobc.analysis.site_table import SiteTable, describe_cells, list_cells
 from flobc.analysis.site_tests import SiteTests, load_site_tests
 from flobc.chain.annotations import Annotations
+from flobc.chain.block_checks import read_certified_block
 from flobc.chain.machine_info import describe_machine
-from flobc.chain.privacy_spent import compute_spending
+from flobc.chain.privacy_spent import compute_spending, read_spending
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import Progress
 from flobc.chain.summary import (
@@ -30,12 +31,14 @@ from flobc.chain.summary import (
     summarize_block,
 )
 from flobc.chain.update_readers import describe_readers
+from flobc.chain.verification import describe_old_rules
 from flobc.errors import DataError
 from flobc.protocol.blocks import Backstop, Block
 from flobc.protocol.chain_metric import ChainMetric
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.protocol.versions import PROTOCOL_VERSION, is_current_protocol
 from flobc.report.html import build_html
 from flobc.report.plots import AxisLabels, Line, Panel, draw_bars, draw_lines, draw_masks
 from flobc.report.writer import build_json, build_rows_csv, write_files
@@ -81,6 +84,7 @@ class ChainSummary:
         masks: Sample masks of a segmentation, if the run stored them.
         site_table: What the chain shows of each site.
         study_facts: Names and values that describe a study. The caller adds them, because they need more than the log.
+        protocol: The chain's protocol version.
     """
 
     chain: str
@@ -105,6 +109,12 @@ class ChainSummary:
     masks: SampleMasks | None = None
     site_table: SiteTable | None = None
     study_facts: tuple[tuple[str, str], ...] = ()
+    protocol: int = PROTOCOL_VERSION
+
+    @property
+    def is_replayed(self) -> bool:
+        """Whether the log was replayed. Without that, trust and the log's size are unknown."""
+        return is_current_protocol(self.protocol)
 
     def get_name(self, key: bytes) -> str:
         """Return a trainer's name, or else the beginning of its key."""
@@ -163,26 +173,36 @@ class _LogReplay:
             block = step.committed
             if block is not None:
                 self._add_block(block, bytes_since_last_block)
+                self.trust_shares.append(get_trust_shares(self.state))
                 bytes_since_last_block = 0
                 if progress is not None:
                     progress(block.height, reader.height)
 
+    def read_blocks(self, reader: ChainReader, progress: Progress | None) -> None:
+        """Count the stored blocks of a chain whose log only an earlier release can replay."""
+        for height in range(reader.first, reader.height + 1):
+            block = read_certified_block(reader, height)
+            self._add_block(block, log_bytes=0)
+            self.state = replace(reader.light_client.build_state(block, self.state.core), head=block)
+            if progress is not None:
+                progress(height, reader.height)
+
     def _add_block(self, block: Block, log_bytes: int) -> None:
         self.block_summaries.append(summarize_block(self._genesis, block, log_bytes, self._tests.get(block.height)))
-        self.trust_shares.append(get_trust_shares(self.state))
         self.trainer_totals.add(block)
         self.outcome_counts.update(map(explain_outcome, block.body.decisions))
         self.notice_watch.add(block)
-        self.contribution_totals.add(contribution.estimate_block(block))
+        self.contribution_totals.add(contribution.estimate_block(block, self._genesis.version))
 
 
 def _describe_notices(watch: NoticeWatch, state: ChainState, annotations: Annotations) -> tuple[str, ...]:
-    absent = compute_attendance(state.params, state.core).list_notices()
+    has_rules = is_current_protocol(state.genesis.version)
+    absent = compute_attendance(state.params, state.core).list_notices() if has_rules else []
     return tuple(list_sentences(watch.list_notices() + absent, annotations))
 
 
 def read_summary(reader: ChainReader, path: Path | None, progress: Progress | None = None) -> ChainSummary:
-    """Replay a chain's log and return the data of its report.
+    """Replay a chain's log and return the data of its report. An earlier protocol version's comes from its blocks.
 
     Args:
         reader: The chain, with its whole log.
@@ -198,11 +218,15 @@ def read_summary(reader: ChainReader, path: Path | None, progress: Progress | No
     annotations = read_annotations(reader, path)
 
     replay = _LogReplay(genesis, first_state, tests, annotations)
-    replay.read_log(reader, progress)
+    has_rules = is_current_protocol(genesis.version)
+    if has_rules:
+        replay.read_log(reader, progress)
+    else:
+        replay.read_blocks(reader, progress)
     state = replay.state
     _require_whole_log(reader, state.height)
 
-    trainer_keys = annotations.sort_by_name(state.core.trainers)
+    trainer_keys = annotations.sort_by_name(state.core.trainers if has_rules else list_known_trainers(reader))
     return ChainSummary(
         chain=get_chain_id(genesis).hex(),
         head=state.head_digest.hex(),
@@ -220,11 +244,12 @@ def read_summary(reader: ChainReader, path: Path | None, progress: Progress | No
         statement=_build_statement(replay.contribution_totals, state, replay.start_height),
         annotations=annotations,
         trust={key: [shares.get(key) for shares in replay.trust_shares] for key in trainer_keys},
-        epsilons=compute_spending(state),
+        epsilons=compute_spending(state) if has_rules else read_spending(reader),
         virtual_ms={} if path is None else _load_virtual_times(path),
         sites=load_site_tests(annotations.run),
         site_table=replay.notice_watch.build_table(genesis.metric_name),
         masks=load_masks(annotations.run),
+        protocol=genesis.version,
     )
 
 
@@ -283,6 +308,9 @@ def write_chain_report(summary: ChainSummary, output: Path, command: str) -> Non
 
     blocks = [block.to_row() | {"virtual_ms": summary.virtual_ms.get(block.height)} for block in summary.blocks]
     trainers = [_build_trainer_row(summary, trainer) for trainer in summary.trainers]
+    if not summary.is_replayed:
+        blocks = [row | {"log_bytes": None} for row in blocks]
+        trainers = [row | {"trust_share": None} for row in trainers]
     page = _build_page(summary, pictures, command)
 
     texts = {
@@ -339,7 +367,7 @@ def choose_trainers(summary: ChainSummary) -> list[TrainerSummary]:
     """Return the trainers to show. If there are too many, return those with the most and those with the least trust."""
     if len(summary.trainers) <= MAX_TRAINERS:
         return list(summary.trainers)
-    ranked = sorted(summary.trainers, key=lambda trainer: -trainer.trust_share)
+    ranked = sorted(summary.trainers, key=lambda trainer: (-trainer.trust_share, -trainer.mean_weight))
     half = MAX_TRAINERS // 2
     return [*ranked[:half], *ranked[-half:]]
 
@@ -350,7 +378,7 @@ def _draw_block_charts(summary: ChainSummary, output: Path) -> Iterator[tuple[st
         _build_metric_chart(summary.blocks),
         _build_trust_chart(summary),
         _build_outcome_chart(summary.blocks),
-        _build_bytes_chart(summary.blocks),
+        _build_bytes_chart(summary),
         _build_time_chart(summary),
     )
 
@@ -399,11 +427,10 @@ def _build_outcome_chart(rows: Sequence[BlockSummary]) -> _BlockChart:
     return _BlockChart("updates", "Updates by outcome", "updates per block", curves)
 
 
-def _build_bytes_chart(rows: Sequence[BlockSummary]) -> _BlockChart:
-    curves: _Curves = [
-        ("updates' payload", [row.payload_bytes / 1000 for row in rows]),
-        ("log", [row.log_bytes / 1000 for row in rows]),
-    ]
+def _build_bytes_chart(summary: ChainSummary) -> _BlockChart:
+    curves: _Curves = [("updates' payload", [row.payload_bytes / 1000 for row in summary.blocks])]
+    if summary.is_replayed:
+        curves.append(("log", [row.log_bytes / 1000 for row in summary.blocks]))
     return _BlockChart("bytes", "Bytes by block", "kB per block", curves)
 
 
@@ -493,7 +520,8 @@ def _describe_contributions(summary: ChainSummary) -> list[str]:
     lines = [contribution_statement.describe_range(summary.statement)]
     if named_contributions:
         rows = [contribution_statement.list_cells(entry, name) for name, entry in named_contributions]
-        lines += ["", contribution_statement.MEANING, "", *build_table(contribution_statement.TITLES, rows)]
+        meaning = contribution_statement.describe_meaning(summary.protocol)
+        lines += ["", meaning, "", *build_table(contribution_statement.TITLES, rows)]
         lines += ["", "![Contribution by trainer](contribution.png)"]
 
     num_hidden = len(summary.statement.contributions) - len(named_contributions)
@@ -520,10 +548,13 @@ def _build_page(summary: ChainSummary, pictures: Sequence[tuple[str, str]], comm
     for title, name in pictures:
         lines += [f"## {title}", "", f"![{title}]({name}.png)", "", f"[as SVG]({name}.svg)", ""]
 
+    method = "It replays the log. To verify the chain itself, use `flobc verify --full`."
+    if not summary.is_replayed:
+        method = f"It reads the blocks. {describe_old_rules(summary.protocol)}"
     lines += [
         "## How this page was made",
         "",
-        f"- Command: `{command}`. It replays the log. To verify the chain itself, use `flobc verify --full`.",
+        f"- Command: `{command}`. {method}",
         "- Files: `blocks.csv` has one line per block, and `trainers.csv` has one line per trainer. `report.json` "
         "contains the data of both files, and each trainer's trust after each block.",
         f"- Machine: {describe_machine()}",
@@ -559,7 +590,7 @@ def _build_summary(summary: ChainSummary) -> list[str]:
         *_describe_tests(summary),
         ("updates accepted", str(sum(row.accepted for row in summary.blocks))),
         ("payload in all", f"{sum(row.payload_bytes for row in summary.blocks):,} bytes"),
-        ("log in all", f"{sum(row.log_bytes for row in summary.blocks):,} bytes"),
+        ("log in all", f"{sum(row.log_bytes for row in summary.blocks):,} bytes" if summary.is_replayed else "-"),
     ]
 
     virtual_ms = summary.virtual_ms.get(summary.blocks[-1].height) if summary.blocks else None
@@ -636,7 +667,7 @@ def _describe_trainers(summary: ChainSummary) -> list[str]:
         cells = [
             _label(summary, trainer.key),
             f"`{trainer.key.hex()[:16]}`",
-            f"{trainer.trust_share:.2%}",
+            f"{trainer.trust_share:.2%}" if summary.is_replayed else "-",
             f"{trainer.mean_weight:.2%}",
             str(trainer.accepted),
             str(trainer.rejected),

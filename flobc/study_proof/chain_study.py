@@ -80,4 +80,4 @@ def build_annotations(study: StartedStudy) -> Annotations:
         not_taking_part=tuple(name for name in proposal.sites if name not in study.consents),
         held_out=tuple(name for name in proposal.held_out if name in study.consents),
     )
-    return Annotations(study.genesis.names, rounds=proposal.rounds, study=summary, sites=summary.members)
+    return Annotations(study.names, rounds=proposal.rounds, study=summary, sites=summary.members)

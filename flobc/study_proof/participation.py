@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from flobc.analysis.delivered_model import choose_height
+from flobc.analysis.delivered_model import choose_height, is_unmeasured_last
 from flobc.analysis.overfitting import describe_rise, read_losses
 from flobc.analysis.site_remarks import list_site_remarks, read_bodies
 from flobc.chain.annotations import Annotations
@@ -19,7 +19,7 @@ def describe_delivered(reader: ChainReader) -> str:
     height = choose_height(reader)
     if not height:  # height 0 is the model of the genesis
         return "the model from before the first round, because no round lowered the validators' loss"
-    if read_certified_block(reader, reader.height).header.loss is None:
+    if is_unmeasured_last(reader, read_certified_block(reader, reader.height)):
         return f"the model of the last round, {height}, because too few validators reported a loss in it"
     why = "no earlier one is better" if height == reader.height else "it is the best one"
     return f"the model of round {height} of {reader.height}, because {why} by the validators' loss"

@@ -9,14 +9,25 @@ from dataclasses import dataclass, replace
 from typing import ClassVar
 
 from flobc.errors import DataError
+from flobc.old_formats.layouts import has_field, validate_stored_genesis
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.encoding import Signature, encode
-from flobc.protocol.genesis import Genesis, validate_genesis, validate_keys
+from flobc.protocol.genesis import Genesis, validate_keys
 from flobc.protocol.params import set_known_to_differ, set_sizes
 from flobc.study_proof.documents import require
 from flobc.study_proof.federation import FederationFile, validate_federation
 from flobc.study_proof.proposals import ProposedStudy, read_proposal
-from flobc.study_proof.records import BoardRecord, Consent, Proposal, Report, Start, Status, decode_body, verify_record
+from flobc.study_proof.records import (
+    BoardRecord,
+    Consent,
+    Proposal,
+    Report,
+    Start,
+    Status,
+    Stop,
+    decode_body,
+    verify_record,
+)
 
 
 @dataclass(frozen=True)
@@ -35,6 +46,19 @@ class StartedStudy:
     def trainers(self) -> tuple[str, ...]:
         """The names of the sites that train."""
         return tuple(name for name in self.proposed.proposal.trainers if name in self.consents)
+
+    @property
+    def names(self) -> dict[bytes, str]:
+        """The name of each node of the chain, by its key."""
+        return _name_nodes({name: self.consents[name] for name in self.trainers})
+
+    def decode_answer[Body: (Report, Status, Stop)](self, cls: type[Body], record: BoardRecord) -> Body:
+        """Return the body of a record whose layout follows the study's protocol version (STUDY-16).
+
+        Raises:
+            DataError: It is of another kind than ``cls``, or malformed.
+        """
+        return decode_body(cls, record, self.genesis.version)
 
     def is_subject_of(self, body: Report | Status) -> bool:
         """Return whether a site's statement about this study holds for this Start, or names another (STUDY-30)."""
@@ -140,7 +164,7 @@ def read_start(study: ProposedStudy, record: BoardRecord) -> StartedStudy:
 
     genesis = _build_genesis(study.proposal, consents, salt=record.digest)
     if study.proposal.rounds:
-        validate_genesis(genesis)
+        validate_stored_genesis(genesis)
     return StartedStudy(study, record, consents, genesis)
 
 
@@ -151,14 +175,18 @@ def _build_genesis(proposal: Proposal, consents: Mapping[str, Consent], salt: by
     params = set_known_to_differ(set_sizes(proposal.genesis.params, sizes), differing_trainers)
 
     training_consents = {name: consents[name] for name in proposal.trainers if name in consents}
-    return replace(
+    genesis = replace(
         proposal.genesis,
         salt=salt,
         params=params,
         trainers=tuple(sorted(consent.trainer for consent in training_consents.values())),
         validators=tuple(sorted(consent.validator for consent in consents.values() if consent.validator)),
-        names={key: name for name, consent in training_consents.items() for key in consent.node_keys},
     )
+    return replace(genesis, names=_name_nodes(training_consents)) if has_field(genesis, "names") else genesis
+
+
+def _name_nodes(consents: Mapping[str, Consent]) -> dict[bytes, str]:
+    return {key: name for name, consent in consents.items() for key in consent.node_keys}
 
 
 def validate_configuration(study: StartedStudy, configuration: Configuration) -> None:

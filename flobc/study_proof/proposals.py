@@ -16,6 +16,7 @@ from flobc.protocol.genesis import validate_genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import is_trust_by_evidence, list_plugin_rules, omit_agreements, set_sizes
 from flobc.protocol.update_protection import MASKED, get_protection, validate_protection
+from flobc.protocol.versions import is_current_protocol
 from flobc.study_proof.documents import require, validate_names, validate_text
 from flobc.study_proof.federation import FederationFile, FederationVersion
 from flobc.study_proof.records import BoardRecord, Proposal, decode_body, verify_record
@@ -94,10 +95,11 @@ def read_proposal(federation: FederationFile, record: BoardRecord) -> ProposedSt
     _validate_sites(proposal, version)
     _validate_files(proposal)
     _validate_readable(proposal)
-    _validate_agreements(proposal)
-    _validate_rules(proposal, version)
-    _validate_training(proposal)
-    _validate_task(proposal)
+    if is_current_protocol(proposal.genesis.version):  # the sites have judged an older one by its own rules
+        _validate_agreements(proposal)
+        _validate_rules(proposal, version)
+        _validate_training(proposal)
+        _validate_task(proposal)
     _validate_design(proposal)
     return ProposedStudy(record, proposal, version)
 

@@ -9,6 +9,8 @@ from typing import Any
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.chain.inventory import MISSING
 from flobc.errors import DataError, LocalProtocolError
+from flobc.host.documents import read_document
+from flobc.old_formats.layouts import convert
 from flobc.protocol.encoding import encode
 from flobc.study_proof.documents import decode_document, require, validate_text
 from flobc.study_proof.proof import StartedStudy
@@ -39,7 +41,7 @@ def write_records(study: StartedStudy, records: Iterable[BoardRecord], folder: P
     for record in records:
         cls = classes[record.kind]
         path = folder / get_record_path(cls, study.proposed.version.get_card(record.site).name)
-        write_atomically(path, [_format_record(cls, record)], fsync=False)
+        write_atomically(path, [_format_record(cls, record, study)], fsync=False)
 
 
 def load_records(cls: type[FinalBody], study: StartedStudy, folder: Path) -> list[BoardRecord]:
@@ -80,7 +82,7 @@ def read_statuses(study: StartedStudy, records: Iterable[BoardRecord]) -> dict[s
     for record in records:
         if record.kind == Status.__name__:
             name = read_signer(study, record)
-            statuses[name] = decode_body(Status, record)
+            statuses[name] = study.decode_answer(Status, record)
 
     for name, status in statuses.items():
         validate_text(f"the status of {name}", status.reason)
@@ -129,8 +131,8 @@ def describe_body(body: FinalBody) -> dict[str, Any]:
     return {name: value.hex() if isinstance(value, bytes) else value for name, value in data.items()}
 
 
-def _format_record(cls: type[FinalBody], record: BoardRecord) -> bytes:
-    data = {**describe_body(decode_body(cls, record)), "signature": record.signature.hex()}
+def _format_record(cls: type[FinalBody], record: BoardRecord, study: StartedStudy) -> bytes:
+    data = {**describe_body(decode_body(cls, record, study.genesis.version)), "signature": record.signature.hex()}
     return json.dumps(data, indent=1).encode() + b"\n"
 
 
@@ -147,13 +149,13 @@ def _read_record(cls: type[FinalBody], path: Path, study: StartedStudy) -> Board
     if card is None:
         raise DataError(f"{source!r} belongs to no member")
 
-    content = path.read_bytes().replace(b"\r\n", b"\n")
+    content = read_document(path).replace(b"\r\n", b"\n")
     try:
         data: dict[str, Any] = json.loads(content)
         signature = bytes.fromhex(data.pop("signature"))
         if cls is Report:
             data["figures"] = "" if data["figures"] is None else format_figures(data["figures"])
-        body = encode(decode_document(cls, json.dumps(data).encode(), source))
+        body = encode(convert(decode_document(cls, json.dumps(data).encode(), source), study.genesis.version))
         record = BoardRecord(study.start.federation, card.key, cls.__name__, body, signature)
         encode(record)  # checks the length of the signature
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError, LocalProtocolError) as error:
@@ -161,5 +163,5 @@ def _read_record(cls: type[FinalBody], path: Path, study: StartedStudy) -> Board
 
     # The text must be exactly what this record gives. Otherwise it could show a person other values than the signed
     # ones, for example by repeating a JSON key.
-    require(content == _format_record(cls, record), f"{source} is not the signed one")
+    require(content == _format_record(cls, record, study), f"{source} is not the signed one")
     return record

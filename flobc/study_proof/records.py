@@ -8,6 +8,7 @@ from functools import cached_property
 from typing import Literal
 
 from flobc.errors import DataError, RemoteProtocolError
+from flobc.old_formats.layouts import decode_stored
 from flobc.protocol.encoding import U16, U32, U64, Digest, Key, Signable, Signature, decode, encode, find_end, tagged
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity, verify_signature
@@ -17,6 +18,7 @@ from flobc.protocol.versions import (
     describe_protocol,
     has_other_version,
     is_current_protocol,
+    is_readable,
     is_unknown,
     require_current_protocol,
 )
@@ -335,7 +337,7 @@ def find_protocol(proposal: bytes) -> int | None:
 
 
 def find_other_version(record: BoardRecord) -> OtherVersion | None:
-    """Return None unless the record is a proposal that this release cannot read (STUDY-16)."""
+    """Return None unless the record is a proposal of another protocol version (STUDY-16)."""
     version = find_protocol(record.body) if record.kind == Proposal.__name__ else None
     if version is None or is_current_protocol(version):
         return None
@@ -344,19 +346,21 @@ def find_other_version(record: BoardRecord) -> OtherVersion | None:
     return OtherVersion(head.name, version, record.site, head.dataset, head.sites)
 
 
-def decode_body[Body: RecordBody](cls: type[Body], record: BoardRecord) -> Body:
-    """Return a record's body.
+def decode_body[Body: RecordBody](cls: type[Body], record: BoardRecord, version: int = PROTOCOL_VERSION) -> Body:
+    """Return a record's body. ``version`` is the protocol version of its study; a proposal states its own.
 
     Raises:
-        VersionError: It is a proposal of another protocol version.
+        VersionError: It is a proposal of a protocol version that this release cannot read.
         DataError: It is of another kind than ``cls``, or malformed.
     """
     require(record.kind == cls.__name__, f"another record stands in the place of a {cls.__name__.lower()}")
     other = find_other_version(record)
     if other is not None:
-        require_current_protocol(other.version, "The study")
+        version = other.version
+    if not is_readable(version):
+        require_current_protocol(version, "The study")
 
     try:
-        return decode(cls, record.body)
+        return decode_stored(cls, record.body, version)
     except RemoteProtocolError as error:
         raise DataError(f"the {cls.__name__.lower()} is malformed ({error})") from error

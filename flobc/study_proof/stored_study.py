@@ -66,7 +66,7 @@ def read_annotations(reader: ChainReader, path: Path | None = None) -> Annotatio
         return build_annotations(study)
 
     annotations = NO_ANNOTATIONS if path is None else find_annotations(path)
-    return replace(annotations, names=read_names(reader))
+    return replace(annotations, names={**annotations.names, **read_names(reader)})
 
 
 def is_as_written(content: bytes, expected: bytes) -> bool:

@@ -46,7 +46,7 @@ def test_the_model_is_that_of_readable_updates_with_sizes_and_running_statistics
 
 
 def test_the_status_counts_the_validators_of_a_later_configuration(tmp_path, capsys, monkeypatch):
-    monkeypatch.setattr("flobc.chain.update_readers.SEEDED_SALT", b"")  # as if the keys were secret
+    monkeypatch.setattr("flobc.chain.update_readers.has_seeded_keys", lambda _: False)  # as if the keys were secret
     scenario = {
         "run": {"task": TASK, "rounds": 6, "secure_aggregation": True, "trainers": 4, "validators": 5},
         "speeds": {"training": "1s"},

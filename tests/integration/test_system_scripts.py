@@ -11,10 +11,10 @@ import psutil
 import pytest
 
 from flobc import DataSource, TrainSettings, get_task
+from flobc.chain.certified_models import read_model
 from flobc.chain.readers import open_chain
 from flobc.learning.task_api.calls import closing_task
 from flobc.learning.task_api.model_spec import build_step_coding
-from flobc.model_export.export import read_model
 from flobc.numerics.codecs.chunking import decode_update
 from flobc.runtime.health_issues import read_health_issues
 from tests.support.system import whole_system

@@ -10,7 +10,7 @@ from contextlib import contextmanager, redirect_stderr, redirect_stdout
 import pytest
 
 from flobc.cli.main import main
-from flobc.protocol.versions import PAGE_FORMAT, find_protocol_release, is_current_protocol
+from flobc.protocol.versions import PAGE_FORMAT, is_current_protocol
 from flobc.studies.site.directory import load_document
 from flobc.studies.site.requests import RestoreAccount
 from flobc.study_proof.federation import Card, validate_card
@@ -81,17 +81,9 @@ def _forge_block(export):
     return forged.getvalue()
 
 
-def check_refusals(folder):
-    """Old data names the release that reads it."""
-    needs = f"needs FLoBC {find_protocol_release(read_facts(folder)['protocol'])} "
-    for name in ("chain.flobc.zip", "model", "results", "results/model"):
-        assert needs in flobc("verify", folder / name, code=5)
-
-
 def check_site(folder, name):
-    """The site keeps its account and its files. It reads its studies if they have this protocol version."""
+    """The site keeps its account, its files and its studies. It runs only those of this protocol version."""
     facts = read_facts(folder)
-    is_readable = is_current_protocol(facts["protocol"])
     root = folder / "sites" / name
     validate_card(load_document(Card, root / f"{name}.card"))
     log = (root / "public" / "audit.jsonl").read_bytes()
@@ -101,17 +93,16 @@ def check_site(folder, name):
         assert not [problem for problem in overview.problems if "certificate ends" not in problem]
         assert overview.datasets["genomes"].spent == pytest.approx(facts["epsilon"])
         assert overview.datasets["patients"].spent is None
-        for study in ("relapse", "private") if is_readable else ():
+        for study in ("relapse", "private"):
             view = overview.find_study(study)
             assert (view.stage, len(view.reported), bool(view.site_table)) == ("finished", 4, True)
-        assert ("running" in sites[name].runner.running) == is_readable
+        is_current = is_current_protocol(facts["protocol"])
+        assert ("running" in sites[name].runner.running) == is_current
+        assert overview.find_study("running").stage == ("running" if is_current else "stopped")
+        assert not [other for other in overview.other_versions if other.name in facts["stages"]]
     assert (root / "public" / "results" / "private" / "model" / "genesis").exists()
     assert (root / "public" / "audit.jsonl").read_bytes().startswith(log)
     assert "published" in flobc("site", "log", "--study", "private", "--dir", root)
-    if not is_readable:
-        assert "old protocol version" in flobc("study", "show", "private", "--dir", root, code=5)
-        return
-
     assert "epsilon" in flobc("study", "show", "private", "--dir", root)
     flobc("study", "export", "private", "--out", folder / f"private-{name}", "--dir", root)
     flobc("verify", folder / f"private-{name}", "--federation", facts["federation"])
@@ -142,11 +133,8 @@ def check_source(folder):
 
 def check_files(folder, name="south"):
     check_source(folder)
-    if is_current_protocol(read_facts(folder)["protocol"]):
-        check_model(folder)
-        check_results(folder)
-        flobc("verify", folder / "chain.flobc.zip")
-    else:
-        check_refusals(folder)
+    check_model(folder)
+    check_results(folder)
+    flobc("verify", folder / "chain.flobc.zip")
     check_lost_state(folder, name)
     check_site(folder, name)

@@ -2,8 +2,8 @@
 
     python -m tests.releases.files
 
-``make stored`` runs this. Once a release has the version, its files are never replaced. Every release of that version
-must read them. Later ones must refuse them by its name, and keep the accounts of their sites.
+``make stored`` runs this. Once a release has the version, its files are never replaced. Every later release must read
+them, and keep the accounts of their sites.
 
 ::
 
@@ -26,12 +26,12 @@ from pathlib import Path
 from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.analysis.delivered_model import choose_height
 from flobc.chain.export import export_chain
+from flobc.chain.model_folder import CHAIN, MODEL
 from flobc.chain.readers import open_chain
 from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import Observer
 from flobc.cli.main import main
 from flobc.model_export.export import export_folder
-from flobc.model_export.folder import CHAIN
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import resolve
@@ -43,7 +43,7 @@ from flobc.research.simulation.runner import open_stores
 from flobc.studies.rules.checks import SiteMeasurement
 from flobc.studies.rules.consent import derive_node_seed
 from flobc.studies.rules.reports import OutcomeProof
-from flobc.studies.site.directory import MODEL, create_site
+from flobc.studies.site.directory import create_site
 from flobc.studies.site.study_folder import MEASUREMENT, RESULT
 from flobc.study_proof.documents import encode_document
 from flobc.study_proof.federation import build_federation_file

@@ -29,6 +29,11 @@ VERSION = "99.0.0"
 _CHANGES = (
     ("version.py", r'__version__ = ".*"', f'__version__ = "{VERSION}"'),
     ("protocol/versions.py", r"PROTOCOL_VERSION = \d+", f"PROTOCOL_VERSION = {PROTOCOL_VERSION + 1}"),
+    (
+        "old_formats/changes.py",
+        r"(?=    13: \{)",
+        f'    {PROTOCOL_VERSION + 1}: {{"Genesis": (Added("note", ""),)}},\n',
+    ),
     ("protocol/genesis.py", r"(?=    metric: ChainMetric \| None)", '    note: str = "later"\n'),
 )
 
@@ -72,13 +77,8 @@ def _take_over_all(folder):
             assert list(site.runner.running) == ["later"]
             assert site.overview.datasets["genomes"].spent > read_facts(folder)["epsilon"]
             stages = {view.name: view.stage for view in site.overview.studies}
-            assert stages == {"later": "running"}
-            assert {other.name for other in site.overview.other_versions} == {
-                "relapse",
-                "private",
-                "running",
-                "earlier",
-            }
+            assert stages == {"relapse": "finished", "private": "finished", "running": "stopped", "later": "running"}
+            assert [other.name for other in site.overview.other_versions] == ["earlier"]
 
 
 _STEPS = {"north": _take_over_north, "all": _take_over_all}

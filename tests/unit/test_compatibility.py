@@ -6,16 +6,16 @@ import zipfile
 
 import pytest
 
-from flobc.errors import OldVersionError, UnknownVersionError
+from flobc.errors import UnknownVersionError
 from flobc.model_export.proof import hash_files
-from flobc.protocol.versions import FORMATS, PROTOCOL_VERSION, RELEASES, Release, describe_protocol
+from flobc.protocol.versions import COMMITS, FORMATS, PROTOCOL_VERSION, RELEASES, Release, describe_protocol
 from flobc.studies.site.directory import SiteDirectory
 from flobc.studies.site.doctor_checks import examine_site
 from flobc.studies.site.requests import RestoreAccount
 from flobc.version import __version__
 from tests.releases import later_release
 from tests.releases.checks import changed, check_files, flobc
-from tests.releases.files import FOLDER, get_stored_path, make_files
+from tests.releases.files import FOLDER, make_files
 from tests.releases.sites import read_facts, stored_sites
 from tests.support.studies import CODE
 from tools.generated import ROOT
@@ -55,7 +55,7 @@ def set_version(version):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("path", sorted(FOLDER.glob("*.tar.xz")), ids=lambda path: path.name)
-def test_stored_files_are_read_or_refused_and_sites_keep_their_accounts(path, tmp_path):
+def test_stored_files_are_read_and_sites_keep_their_accounts(path, tmp_path):
     """CHAIN-40, STUDY-16."""
     shutil.unpack_archive(path, tmp_path / "files")
     check_files(tmp_path / "files")
@@ -65,25 +65,24 @@ def test_old_data_names_a_release_that_the_table_has(monkeypatch):
     """CHAIN-40."""
     table = (ROOT / "docs" / "reference" / "compatibility.md").read_text()
     for name, release in RELEASES.items():
-        assert f"| {name} | {release.protocol} |" in table
+        assert f"| {name} | {release.protocol} | `{COMMITS[release.protocol]}` |" in table
+        assert (FOLDER / f"{name}.tar.xz").exists()
     assert f"| {PROTOCOL_VERSION} |" in table
 
     monkeypatch.setattr("flobc.protocol.versions.PROTOCOL_VERSION", 200)
-    assert "needs FLoBC 2.0.0 (this is a development version after FLoBC" in describe_protocol(12)
+    assert "needs FLoBC 2.0.0 from commit af662738 (this is a development version after FLoBC" in describe_protocol(12)
     monkeypatch.setitem(RELEASES, "99.0.0", Release(200, 2))
-    assert "needs FLoBC 1.0.0 (this is FLoBC" in describe_protocol(11)
+    assert "needs FLoBC 1.0.0 from commit 28ea0d0a (this is FLoBC" in describe_protocol(11)
+    assert "no release has, so it needs the source of commit 10bcb80c8" in describe_protocol(10)
 
 
-def test_a_site_whose_account_lacks_its_sums_does_not_start(tmp_path):
-    """STUDY-16: as 1.0.0 has stored it."""
-    shutil.unpack_archive(get_stored_path(12), tmp_path)
-    path = tmp_path / "sites" / "south" / "state.json"
-    state = json.loads(path.read_text())
-    for item in state["participations"]:
-        del item["sums"]
-    path.write_text(json.dumps(state | {"version": 1}))
-    with pytest.raises(OldVersionError, match="Start the site once with FLoBC 2"):
-        SiteDirectory(path.parent).read_state()
+def test_a_site_of_the_first_release_gets_the_sums_that_its_account_lacks(tmp_path):
+    """STUDY-16, STUDY-27."""
+    shutil.unpack_archive(FOLDER / "1.0.0.tar.xz", tmp_path)
+    root = tmp_path / "sites" / "south"
+    assert "sums" not in (root / "state.json").read_text()
+    participations = SiteDirectory(root).read_state().participations
+    assert [item.sums.trainers for item in participations] == [("east", "north", "south", "west")] * 3
 
 
 @pytest.mark.slow

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import IO
 
 from flobc.errors import DataError, UsageError
+from flobc.host.documents import require_size
 
 
 def open_regular(path: Path) -> IO[bytes]:
@@ -72,8 +73,7 @@ def measure_open(file: IO[bytes], path: Path | str, limit_bytes: int) -> int:
         DataError: If it is longer than ``limit_bytes``.
     """
     size_bytes = os.fstat(file.fileno()).st_size
-    if size_bytes > limit_bytes:
-        raise DataError(f"{path} has {size_bytes} bytes, more than the {limit_bytes} allowed; restore it from a copy.")
+    require_size(str(path), size_bytes, limit_bytes)
     return size_bytes
 
 

@@ -10,16 +10,19 @@ from typing import IO, TYPE_CHECKING, ClassVar
 
 from flobc.adapters.filesystem.atomic_files import RecycledFiles, measure_open, read_regular, write_atomically
 from flobc.errors import DataError, RemoteProtocolError
+from flobc.old_formats.layouts import decode_stored, get_class
 from flobc.ports.stores import MAX_MODEL_BYTES, LazyChunks, LazyVector, Payload, require_sealing
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
 from flobc.protocol.encoding import decode, encode
-from flobc.protocol.messages import Seal, UpdateHeader, decode_record, encode_record
+from flobc.protocol.messages import Seal, UpdateHeader, decode_record, encode_record, get_record_type
+from flobc.protocol.versions import PROTOCOL_VERSION
 
 if TYPE_CHECKING:
     from flobc.learning.task_api.task import Vector
 
 _MODEL_SUFFIX = ".model"
+_HEADER_TYPE = bytes([get_record_type(UpdateHeader)])
 _SMALL_BYTES = 1 << 19
 """A payload below this size is read at once and then cut into chunks. For larger ones, this copy takes too long."""
 _LARGE_BYTES = 1 << 24
@@ -47,39 +50,40 @@ def get_model_name(digest: bytes) -> str:
 def encode_payload(payload: Payload) -> list[bytes]:
     """Return the parts of a payload's file: the header's record and the chunks, each preceded by its length."""
     pieces: list[bytes] = []
-    for part in (encode_record(payload.header), *payload.chunks):
+    for part in (encode(payload.header, _HEADER_TYPE), *payload.chunks):
         pieces += [len(part).to_bytes(4, "big"), part]
     return pieces
 
 
-def decode_payload(data: bytes, update: bytes, name: object) -> Payload:
+def decode_payload(data: bytes, update: bytes, name: object, version: int = PROTOCOL_VERSION) -> Payload:
     """Decode the file of an update's payload.
 
     Args:
         data: The file's contents, as ``encode_payload`` makes them.
         update: The id of the expected update. Only a large file is checked against it.
         name: What messages call the file.
+        version: The protocol version of the update's chain.
 
     Raises:
         DataError: If the file is damaged.
     """
     chunks_start = 4 + int.from_bytes(data[:4], "big")  # the file begins with the header's length, in 4 bytes
     is_large = len(data) >= _LARGE_BYTES  # for a small file, computing the update's id would take too long
-    header = _decode_header(data[4:chunks_start], name, update if is_large else None)
+    header = _decode_header(data[4:chunks_start], name, update if is_large else None, version)
 
     places = _find_chunks(lambda offset: data[offset : offset + 4], chunks_start, len(data), header, name)
     return Payload(header, tuple(data[offset : offset + length] for length, offset in places))
 
 
-def _decode_header(data: bytes, name: object, update: bytes | None = None) -> UpdateHeader:
+def _decode_header(data: bytes, name: object, update: bytes | None, version: int) -> UpdateHeader:
     """Decode the update header at the start of a payload's file. It must be the header of ``update``, if given."""
+    if not data.startswith(_HEADER_TYPE):
+        raise DataError(f"The payload file {name} does not begin with an update header; fetch it again.")
     try:
-        header = decode_record(data)
+        header = decode(get_class(UpdateHeader, version), data, start=len(_HEADER_TYPE))
     except RemoteProtocolError as error:
         raise DataError(f"The payload file {name} is damaged ({error}); fetch it again.") from error
 
-    if not isinstance(header, UpdateHeader):
-        raise DataError(f"The payload file {name} does not begin with an update header; fetch it again.")
     if update is not None and header.update_id != update:
         raise DataError(f"The payload file {name} belongs to update {header.update_id.hex()[:12]}; fetch it again.")
     return header
@@ -115,14 +119,14 @@ def _find_chunks(
     return places
 
 
-def decode_block(data: bytes, name: object) -> Block:
-    """Decode a block's file. ``name`` is what messages call it.
+def decode_block(data: bytes, name: object, version: int = PROTOCOL_VERSION) -> Block:
+    """Decode a block's file of this protocol version. ``name`` is what messages call it.
 
     Raises:
         DataError: If it is damaged.
     """
     try:
-        return decode(Block, data)
+        return decode_stored(Block, data, version)
     except RemoteProtocolError as error:
         raise DataError(f"The block file {name} is damaged ({error}); replace it with an intact copy.") from error
 
@@ -132,7 +136,7 @@ def encode_model(model: Vector) -> memoryview:
     return model.astype("<f4", order="C", copy=False).data.cast("B")
 
 
-def decode_model(data: bytes, name: object) -> Vector:
+def decode_model(data: bytes | memoryview, name: object) -> Vector:
     """Decode a model's file to a vector of shape (D,). ``name`` is what messages call the file.
 
     Raises:
@@ -149,10 +153,10 @@ def _require_whole_numbers(size_bytes: int, name: object) -> None:
         raise DataError(f"The model file {name} ends in the middle of a number; replace it with an intact copy.")
 
 
-def _read_header(file: IO[bytes], name: object, update: bytes | None = None) -> UpdateHeader:
+def _read_header(file: IO[bytes], name: object, update: bytes | None, version: int) -> UpdateHeader:
     """Read the header at the start of a payload's file; see ``_decode_header``."""
     length = int.from_bytes(file.read(4), "big")
-    return _decode_header(file.read(min(length, MAX_RECORD_BYTES)), name, update)
+    return _decode_header(file.read(min(length, MAX_RECORD_BYTES)), name, update, version)
 
 
 class StoredChunks(LazyChunks):
@@ -202,10 +206,11 @@ class FilePayloads:
     """One file per update: the header's record and the chunks, each preceded by its length.
 
     With ``fsync=False``, a power failure may damage the newest files. Use ``fsync=False`` only if payloads can be
-    fetched again, and are checked with ``is_genuine`` when they are read.
+    fetched again, and are checked with ``is_genuine`` when they are read. ``version`` is the chain's protocol version.
     """
 
-    def __init__(self, directory: Path, *, fsync: bool = True) -> None:
+    def __init__(self, directory: Path, *, fsync: bool = True, version: int = PROTOCOL_VERSION) -> None:
+        self._version = version
         self._directory = directory
         self._files = RecycledFiles(directory)
         self._fsync = fsync
@@ -231,9 +236,9 @@ class FilePayloads:
         with file:
             size_bytes = measure_open(file, path, MAX_MODEL_BYTES)
             if size_bytes < _SMALL_BYTES:
-                return decode_payload(file.read(size_bytes), update, path)
+                return decode_payload(file.read(size_bytes), update, path, self._version)
 
-            header = _read_header(file, path, update)
+            header = _read_header(file, path, update, self._version)
             chunks = StoredChunks(file, header, path)
             if size_bytes < _LARGE_BYTES:
                 return Payload(header, tuple(chunks[:]))  # reads all chunks now
@@ -251,7 +256,7 @@ class FilePayloads:
                 if file is None:
                     continue
                 with file:
-                    headers.append(_read_header(file, path))
+                    headers.append(_read_header(file, path, None, self._version))
             except DataError:
                 if self._fsync:
                     raise
@@ -370,15 +375,15 @@ def get_block_path(directory: Path, height: int) -> Path:
     return directory / get_block_name(height)
 
 
-def read_block(directory: Path, height: int) -> Block | None:
-    """Return the block at this height, or None.
+def read_block(directory: Path, height: int, version: int = PROTOCOL_VERSION) -> Block | None:
+    """Return the block at this height of a chain with this protocol version, or None.
 
     Raises:
         DataError: If its file is damaged.
     """
     path = get_block_path(directory, height)
     data = read_regular(path, MAX_BLOCK_BYTES)
-    return None if data is None else decode_block(data, path)
+    return None if data is None else decode_block(data, path, version)
 
 
 def list_block_heights(directory: Path) -> list[int]:

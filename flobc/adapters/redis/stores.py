@@ -41,6 +41,7 @@ from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.merkle import compute_step_digest
 from flobc.protocol.roles.log_checkpoint import Checkpoint
+from flobc.protocol.versions import PROTOCOL_VERSION
 
 PAGE_BYTES = 512 * 1024
 _APPENDED = 1
@@ -294,9 +295,10 @@ class RedisModels:
     replica has just stored. It stores them again when it reaches their block. Every method may raise TransientError.
     """
 
-    def __init__(self, client: RedisCommands, chunk_size: int) -> None:
+    def __init__(self, client: RedisCommands, chunk_size: int, version: int = PROTOCOL_VERSION) -> None:
         self._address = client.address
         self._chunk_size = chunk_size
+        self._version = version
         self._values = PagedValues(client, "model", 4 * chunk_size)
 
     def put(self, digest: bytes, model: Vector) -> None:
@@ -315,7 +317,7 @@ class RedisModels:
 
         if len(data) % 4 == 0:  # a whole number of float32 values
             model = np.frombuffer(data, dtype="<f4").astype(np.float32, copy=False)
-            if compute_model_digest(model, self._chunk_size) == digest:
+            if compute_model_digest(model, self._chunk_size, self._version) == digest:
                 return model
         raise DataError(
             f"The model {digest.hex()} in Redis at {self._address} is damaged: its chunks have another Merkle root; "
@@ -511,7 +513,7 @@ def build_stores(client: RedisCommands, genesis: Genesis) -> LedgerStores:
     return LedgerStores(
         blocks=RedisBlocks(client, build_initial_state(genesis).head_digest),
         states=RedisStates(client),
-        models=RedisModels(client, genesis.model.chunk_size),
+        models=RedisModels(client, genesis.model.chunk_size, genesis.version),
         checkpoints=RedisCheckpoints(client),
         steps=RedisSteps(client),
         index=RedisModelIndex(client),

@@ -23,6 +23,7 @@ from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
+from flobc.protocol.versions import is_current_protocol
 
 if TYPE_CHECKING:
     from flobc.learning.task_api.task import Vector
@@ -298,13 +299,15 @@ class ChainReader(ABC):
         Args:
             height: the first block to yield; not below ``read_first()``.
             bodies: whether to read the bodies. Without them, a ledger needs no request per block.
-            states: whether to add the core state of each block to its body.
+            states: whether to add the core state of each block to its body. A chain of an earlier protocol version
+                has none, because only its own rules can compute them.
 
         Raises:
             DataError: A block is missing, or another chain has replaced the stored files.
             TransientError: No ledger answers. The caller can follow again from the next height.
         """
         replay = _StateReplay()
+        states = states and is_current_protocol(self.genesis.version)
         while not self._closed.is_set():
             start_s = time.thread_time()
             with closing(self.reopen()) as reader:

@@ -15,14 +15,15 @@ from flobc.chain.inventory import list_files
 from flobc.chain.readers.base import STUDY, ChainReader
 from flobc.chain.run_directory import (
     is_run_directory,
-    load_genesis,
     load_height,
     load_settings,
+    load_stored_genesis,
     load_tests,
     require_usable,
 )
 from flobc.chain.seeded_keys import derive_identity, load_key_seed
 from flobc.errors import DataError
+from flobc.old_formats.layouts import decode_stored_genesis
 from flobc.ports.ledger_client import MAX_STUDY_BYTES
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import Block
@@ -50,13 +51,16 @@ class DirectoryReader(ChainReader):
     def __init__(self, root: Path, keys: Sequence[Identity] = ()) -> None:
         # A party that holds only its own keys gets a genesis with the first model, but no settings of a run.
         is_genesis_only = (root / "initial").is_dir() and not is_run_directory(root)
-        genesis = load_genesis_file(root / "genesis") if is_genesis_only else load_genesis(root)
+        if is_genesis_only:
+            genesis = load_genesis_file(root / "genesis", decode=decode_stored_genesis)
+        else:
+            genesis = load_stored_genesis(root)
         super().__init__(str(root), require_usable(genesis, str(root)), load_height(root))
 
         self._root = root
         log = root / "log"
         self._log_bytes = log.stat().st_size if log.exists() else 0
-        self._payloads = FilePayloads(root / "payloads")
+        self._payloads = FilePayloads(root / "payloads", version=genesis.version)
         model_bytes = 4 * self.genesis.model.longest_size  # float32
         self._models = FileModels(root / ("initial" if is_genesis_only else "models"), model_bytes)
 
@@ -90,7 +94,8 @@ class DirectoryReader(ChainReader):
     def block(self, height: int) -> Block | None:
         """Return the stored block at this height, or None."""
         with self._reporting_damage():
-            return read_block(self._root / "blocks", height) if 1 <= height <= self.height else None
+            is_stored = 1 <= height <= self.height
+            return read_block(self._root / "blocks", height, self.genesis.version) if is_stored else None
 
     def has_block(self, block: Block) -> bool:
         """Return whether this block is stored."""

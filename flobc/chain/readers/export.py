@@ -30,6 +30,7 @@ from typing import IO, TYPE_CHECKING, Any
 
 from flobc.adapters.filesystem.record_log import LogReader
 from flobc.adapters.filesystem.stores import (
+    MAX_BLOCK_BYTES,
     decode_block,
     decode_model,
     decode_payload,
@@ -40,12 +41,14 @@ from flobc.adapters.filesystem.stores import (
 from flobc.chain.readers.base import STUDY, ChainReader
 from flobc.chain.run_directory import require_usable
 from flobc.errors import DataError, RemoteProtocolError
-from flobc.ports.stores import Payload
+from flobc.host.documents import MAX_DOCUMENT_BYTES, require_size
+from flobc.old_formats.layouts import decode_stored, decode_stored_genesis
+from flobc.ports.stores import MAX_MODEL_BYTES, Payload
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import Block
-from flobc.protocol.encoding import decode, encode
+from flobc.protocol.encoding import encode
 from flobc.protocol.encryption import SECRET_BYTES
-from flobc.protocol.genesis import Genesis, decode_genesis
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc.protocol.versions import find_release, read_format
 
@@ -55,6 +58,8 @@ if TYPE_CHECKING:
 FORMAT = "flobc-chain"
 _MAX_DIGITS = 20
 """Heights are 64-bit integers, so a number in a file name is not a height if it has this many digits."""
+_MAX_SECRETS_BYTES = 1 << 29
+"""The secrets of almost four million updates."""
 MANIFEST = "manifest.json"
 GENESIS = "genesis"
 CHECKPOINT = "checkpoint"
@@ -120,8 +125,9 @@ class ExportReader(ChainReader):
 
         genesis = require_usable(self._read_genesis(find_release(manifest)), self.name)
         height = max(map(_parse_block_height, self._names), default=0)
-        super().__init__(self.name, genesis, height, self._read_checkpoint(CHECKPOINT))
+        super().__init__(self.name, genesis, height)
 
+        self.checkpoint = self._read_checkpoint(CHECKPOINT)
         self.end = self._read_checkpoint(END)
         self.lost = self._read_lost(manifest.get("lost"))
         self.has_log = LOG in self._names or manifest.get("has_log") is not False
@@ -154,19 +160,20 @@ class ExportReader(ChainReader):
             where = f"{self.name}: {entry}" if entry else self.name
             raise DataError(f"The export {where} is damaged ({error}); export the chain again.") from error
 
-    def _read(self, entry: str) -> bytes | None:
+    def _read(self, entry: str, limit_bytes: int = MAX_BLOCK_BYTES) -> bytes | None:
         if entry not in self._names:
             return None
+        require_size(self._label(entry), self._zip.getinfo(entry).file_size, limit_bytes)
         with self._reporting_damage(entry):
             return self._zip.read(entry)
 
-    def _read_json(self, entry: str) -> Any:
+    def _read_json(self, entry: str, limit_bytes: int = MAX_DOCUMENT_BYTES) -> Any:
         with self._reporting_damage(entry):
-            return json.loads(self._read(entry) or b"null")
+            return json.loads(self._read(entry, limit_bytes) or b"null")
 
     def _read_genesis(self, release: str | None) -> Genesis:
         try:
-            return decode_genesis(self._read(GENESIS) or b"", self.name, release)
+            return decode_stored_genesis(self._read(GENESIS) or b"", self.name, release)
         except RemoteProtocolError as error:
             raise DataError(f"The genesis in {self.name} is damaged ({error}); export the chain again.") from error
 
@@ -184,7 +191,7 @@ class ExportReader(ChainReader):
     def _read_secrets(self) -> dict[bytes, bytes]:
         """Return the secrets of encrypted updates by update id. The result is empty if the export has none."""
         with self._reporting_damage(SECRETS):
-            content = self._read_json(SECRETS) or {}
+            content = self._read_json(SECRETS, _MAX_SECRETS_BYTES) or {}
             if not isinstance(content, dict) or not all(isinstance(item, str) for item in content.values()):
                 raise ValueError("expected an object of hexadecimal numbers")
 
@@ -196,7 +203,7 @@ class ExportReader(ChainReader):
     def _read_checkpoint(self, entry: str) -> Checkpoint | None:
         data = self._read(entry)
         try:
-            return None if data is None else decode(Checkpoint, data)
+            return None if data is None else decode_stored(Checkpoint, data, self.genesis.version)
         except RemoteProtocolError as error:
             raise DataError(f"The checkpoint in {self.name} is damaged ({error}); export the chain again.") from error
 
@@ -220,7 +227,7 @@ class ExportReader(ChainReader):
         """Return the stored block at this height, or None."""
         entry = get_block_entry(height)
         data = self._read(entry)
-        return None if data is None else decode_block(data, self._label(entry))
+        return None if data is None else decode_block(data, self._label(entry), self.genesis.version)
 
     def has_block(self, block: Block) -> bool:
         """Return whether this block is stored."""
@@ -229,19 +236,18 @@ class ExportReader(ChainReader):
     def payload(self, update: bytes) -> Payload | None:
         """Return the stored payload of an update, or None."""
         entry = get_payload_entry(update)
-        data = self._read(entry)
-        return None if data is None else decode_payload(data, update, self._label(entry))
+        data = self._read(entry, MAX_MODEL_BYTES)
+        return None if data is None else decode_payload(data, update, self._label(entry), self.genesis.version)
 
     def encoded_model(self, digest: bytes) -> memoryview | None:
         """Return a stored model as little-endian float32 bytes, or None."""
-        data = self._read(get_model_entry(digest))
+        data = self._read(get_model_entry(digest), 4 * self.genesis.model.longest_size)  # float32
         return None if data is None else memoryview(data)
 
     def model(self, digest: bytes) -> Vector | None:
         """Return a stored model, or None."""
-        entry = get_model_entry(digest)
-        data = self._read(entry)
-        return None if data is None else decode_model(data, self._label(entry))
+        data = self.encoded_model(digest)
+        return None if data is None else decode_model(data, self._label(get_model_entry(digest)))
 
     def read_kept_best(self) -> BestModel | None:
         """Return the unchecked headers of a best model that is older than the blocks.
@@ -251,7 +257,7 @@ class ExportReader(ChainReader):
         """
         data = self._read(BEST)
         try:
-            return None if data is None else decode(BestModel, data)
+            return None if data is None else decode_stored(BestModel, data, self.genesis.version)
         except RemoteProtocolError as error:
             raise DataError(f"The best model in {self.name} is damaged ({error}); export the chain again.") from error
 
@@ -268,7 +274,7 @@ class ExportReader(ChainReader):
     @cached_property
     def study_proof(self) -> bytes | None:
         """The encoded proof of the chain's study, or None."""
-        return self._read(STUDY)
+        return self._read(STUDY, MAX_DOCUMENT_BYTES)
 
     def list_files(self) -> frozenset[str]:
         """Return the names of all entries."""

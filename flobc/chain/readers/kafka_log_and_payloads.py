@@ -2,18 +2,20 @@
 
 from collections.abc import Callable, Iterable, Iterator
 
-from flobc.errors import TransientError
+from flobc.errors import RemoteProtocolError, TransientError
 from flobc.node.payload_transfer import Assembler
+from flobc.old_formats.layouts import get_class
 from flobc.ports.stores import Payload
 from flobc.ports.topics import Entry, ReadableTopic
+from flobc.protocol.encoding import decode
 from flobc.protocol.messages import (
     UpdateChunk,
     UpdateHeader,
     compute_update_id,
     find_kind,
     get_chunk_update,
-    read_record,
 )
+from flobc.protocol.versions import PROTOCOL_VERSION
 
 READ_S = 5.0
 RETRY_S = 1.0
@@ -51,8 +53,9 @@ class TopicPayloads:
     stays in memory, and is searched before the topic.
     """
 
-    def __init__(self, open_topic: Callable[[], ReadableTopic]) -> None:
+    def __init__(self, open_topic: Callable[[], ReadableTopic], version: int = PROTOCOL_VERSION) -> None:
         self._open_topic = open_topic
+        self._version = version
         self._topic: ReadableTopic | None = None
         self._ends: dict[int, int] = {}
         self._places: dict[bytes, dict[int, int]] = {}
@@ -74,8 +77,8 @@ class TopicPayloads:
         if header_offsets is None:
             return None
 
-        payload = _assemble(update, self._read_batches(header_offsets))
-        return payload or _assemble(update, self._read_from(self._topic, header_offsets))
+        payload = self._assemble(update, self._read_batches(header_offsets))
+        return payload or self._assemble(update, self._read_from(self._topic, header_offsets))
 
     def close(self) -> None:
         """Close the connection."""
@@ -85,7 +88,7 @@ class TopicPayloads:
     def _find_headers(self, topic: ReadableTopic) -> None:
         topic.seek({})
         for entry in self._read_until_ends(topic, topic.starts()):
-            record = read_record(entry.value) if find_kind(entry.value) is UpdateHeader else None
+            record = self._read_part(entry.value) if find_kind(entry.value) is UpdateHeader else None
             if isinstance(record, UpdateHeader):
                 self._places.setdefault(compute_update_id(record), {}).setdefault(entry.partition, entry.offset)
 
@@ -116,19 +119,26 @@ class TopicPayloads:
             for batch in batches.values():
                 yield from batch
 
+    def _assemble(self, update: bytes, entries: Iterable[Entry]) -> Payload | None:
+        """Return an update's payload from its header and chunks among these records, or None if it is incomplete."""
+        assembler = Assembler(lambda header: compute_update_id(header) == update)
+        for entry in entries:
+            kind = find_kind(entry.value)
+            is_part = kind is UpdateHeader or (kind is UpdateChunk and get_chunk_update(entry.value) == update)
+            record = self._read_part(entry.value) if is_part else None
+            if record is not None:
+                payload = assembler.take(record)
+                if payload is not None:
+                    return payload
+        return None
 
-def _assemble(update: bytes, entries: Iterable[Entry]) -> Payload | None:
-    """Return an update's payload from its header and chunks among these records, or None if it is incomplete."""
-    assembler = Assembler(lambda header: compute_update_id(header) == update)
-    for entry in entries:
-        kind = find_kind(entry.value)
-        is_part = kind is UpdateHeader or (kind is UpdateChunk and get_chunk_update(entry.value) == update)
-        record = read_record(entry.value) if is_part else None
-        if isinstance(record, UpdateHeader | UpdateChunk):
-            payload = assembler.take(record)
-            if payload is not None:
-                return payload
-    return None
+    def _read_part(self, data: bytes) -> UpdateHeader | UpdateChunk | None:
+        """Decode the record of a header or a chunk. Return None if it is invalid, because anyone can write one."""
+        kind: type[UpdateHeader | UpdateChunk] = UpdateHeader if find_kind(data) is UpdateHeader else UpdateChunk
+        try:
+            return decode(get_class(kind, self._version), data, start=1)  # after the byte with the record's type
+        except RemoteProtocolError:
+            return None
 
 
 def _read(topic: ReadableTopic, where: str) -> list[Entry]:

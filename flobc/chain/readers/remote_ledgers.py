@@ -484,7 +484,7 @@ class SystemReader(RemoteReader):
 
     def payload(self, update: bytes) -> Payload | None:
         """Return an update's payload from a validator's directory or from Kafka, or None."""
-        return find_payload(self._root, update) or super().payload(update)
+        return find_payload(self._root, self.genesis, update) or super().payload(update)
 
     def model(self, digest: bytes) -> Vector | None:
         """Return a model of shape (D,) from the ledgers or from a validator's directory, or None."""

@@ -10,7 +10,7 @@ computed from the log. If there is no log, the reader says where its chain ends.
 
 import functools
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
@@ -35,9 +35,10 @@ from flobc.chain.readers.base import ChainReader, build_start_state
 from flobc.chain.readers.export import ExportReader
 from flobc.chain.readers.kafka_log_and_payloads import TopicPayloads, read_topic
 from flobc.chain.readers.remote_ledgers import SystemReader
-from flobc.chain.run_directory import load_genesis, require_usable
+from flobc.chain.run_directory import load_genesis, load_stored_genesis, require_usable
 from flobc.errors import DataError, RemoteProtocolError, TransientError
 from flobc.learning.task_api.task import Vector
+from flobc.old_formats.layouts import decode_stored
 from flobc.ports.object_store import PART_NAME
 from flobc.ports.stores import Payload
 from flobc.ports.topics import get_topic_names
@@ -47,6 +48,7 @@ from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
+from flobc.protocol.versions import is_current_protocol
 from flobc.text.warning_once import warn_once
 
 
@@ -75,9 +77,11 @@ class OfflineReader(ChainReader):
     has_states = True
 
     def __init__(self, root: Path) -> None:
-        super().__init__(str(root), require_usable(load_genesis(root), str(root)), height=0)
+        super().__init__(str(root), require_usable(load_stored_genesis(root), str(root)), height=0)
         self._root = root
-        self._topic_payloads = TopicPayloads(lambda: _open_topic(root, get_topic_names(self.genesis).updates))
+        self._has_rules = is_current_protocol(self.genesis.version)
+        updates_topic = get_topic_names(self.genesis).updates
+        self._topic_payloads = TopicPayloads(lambda: _open_topic(root, updates_topic), self.genesis.version)
         self.keys = load_validator_keys(root)
         self.secrets = open_secrets(root, self.genesis)
 
@@ -87,9 +91,9 @@ class OfflineReader(ChainReader):
         try:
             self._open_redis()
         except DataError as error:
-            if not self.has_log:
+            if self._has_rules and not self.has_log:
                 self._begin_after_archive()
-            if not self.has_log:
+            if not (self._has_rules and self.has_log):
                 raise
             warn_once(f"{error} The blocks are computed from Kafka's files instead.")
 
@@ -137,7 +141,9 @@ class OfflineReader(ChainReader):
     def _complete(self, sealed_height: int) -> None:
         """Add the blocks that Redis lacks from the log, or say that they are missing."""
         is_lost = self.height < sealed_height - 1  # a validator seals a block only after the one before was certified
-        if self._log is not None and self.has_log:
+        if not self._has_rules:
+            self._warn_if_behind(sealed_height)
+        elif self._log is not None and self.has_log:
             start = None if self.checkpoint is None else encode(self.checkpoint)
             self._replayed = _replay_log(self._root, self._log.topic_id, self._log.ends()[0], start, self.height)
             self.height = max(self._replayed.blocks, default=self.height)
@@ -161,7 +167,11 @@ class OfflineReader(ChainReader):
                 f"Redis's files in {self.name} have no block, and Kafka's files lack the log's beginning; restore the "
                 f"directory from a backup, or start the system with: flobc up --dir {self._root}"
             )
-        elif self.height < sealed_height:
+        else:
+            self._warn_if_behind(sealed_height)
+
+    def _warn_if_behind(self, sealed_height: int) -> None:
+        if self.height < sealed_height:
             warn_once(
                 f"The chain in {self.name} is shown only up to block {self.height}, where Redis's files end, but a "
                 f"validator has already sealed block {sealed_height}. Only the release that made the system can "
@@ -170,7 +180,7 @@ class OfflineReader(ChainReader):
 
     def _decode[T](self, kind: type[T], data: bytes, what: str) -> T:
         try:
-            return decode(kind, data)
+            return decode_stored(kind, data, self.genesis.version)
         except RemoteProtocolError as error:
             raise DataError(f"{what} in {self.name} is damaged ({error}); restore it from a backup.") from error
 
@@ -236,13 +246,15 @@ class OfflineReader(ChainReader):
         return replace(self._decode(Block, stored.without_body, what), body=self._decode(Body, stored.body, what))
 
     def state(self, digest: bytes) -> bytes | None:
-        """Return the core state of a stored block, or None."""
+        """Return the core state of a stored block, or None. Only the chain's own rules can interpret it."""
+        if not self._has_rules:
+            return None
         stored = None if self._redis is None else RedisStates(self._redis).get(digest)
         return stored or self._replayed.states.get(digest)
 
     def payload(self, update: bytes) -> Payload | None:
         """Return an update's payload from a validator's folder or from Kafka's files, or None."""
-        payload = find_payload(self._root, update)
+        payload = find_payload(self._root, self.genesis, update)
         return self._topic_payloads.get(update) if payload is None and self._log is not None else payload
 
     def model(self, digest: bytes) -> Vector | None:
@@ -250,7 +262,16 @@ class OfflineReader(ChainReader):
         model = find_model(self._root, self.genesis, digest)
         if model is not None or self._redis is None:
             return model
-        return ModelHistory(self.genesis, build_redis_stores(self._redis, self.genesis), _NoValidators()).get(digest)
+
+        stores = build_redis_stores(self._redis, self.genesis)
+        history = ModelHistory(self.genesis, stores, _NoValidators())
+        if self._has_rules or stores.models.has(digest):
+            return history.get(digest)
+
+        # An earlier version may have encoded its steps otherwise. The model's digest decides whether it has not.
+        with suppress(DataError):
+            return history.get(digest)
+        return None
 
     def read_kept_best(self) -> BestModel | None:
         """Return the best model's headers from Redis's files, or else those that ``flobc down`` stored, or None."""

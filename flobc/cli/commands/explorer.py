@@ -6,6 +6,7 @@ from functools import partial
 from pathlib import Path
 
 from flobc.chain.annotations import Annotations
+from flobc.chain.model_folder import is_study_folder
 from flobc.chain.offchain_metadata import find_annotations
 from flobc.cli.chain_location import ChainLocation, chain_argument, read_genesis
 from flobc.cli.click_extensions import command, option
@@ -15,7 +16,6 @@ from flobc.cli.site_location import SiteLocation
 from flobc.config.value_types import text
 from flobc.errors import TransientError, UsageError
 from flobc.extras import require_extras
-from flobc.model_export.folder import is_study_folder
 from flobc.studies.site.directory import POLICY
 from flobc.studies.site.public_files import read_overview
 
@@ -62,8 +62,8 @@ def _show_site(location: SiteLocation, host: str, port: int, console: Console) -
 
 def _show_results(folder: Path, host: str, port: int, console: Console) -> None:
     """Verify a study's exported folder, and serve its results page until Ctrl-C."""
+    from flobc.chain.model_folder import CHAIN  # noqa: PLC0415
     from flobc.explorer.local_pages import serving_locally  # noqa: PLC0415 - loads the web's libraries
-    from flobc.model_export.folder import CHAIN  # noqa: PLC0415
     from flobc.studies.page.results_page import render_results  # noqa: PLC0415
     from flobc.studies.site.steward_pages import find_result  # noqa: PLC0415
     from flobc.studies.site.study_export import verify_export  # noqa: PLC0415

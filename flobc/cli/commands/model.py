@@ -15,11 +15,13 @@ import click
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.analysis.site_table import read_block_measurements
 from flobc.chain.best_model import describe_best, find_best, list_better_tested
+from flobc.chain.certified_models import read_model
+from flobc.chain.model_folder import BLOCKS, MANIFEST, is_exported_model
 from flobc.chain.named_code import require_named_task
 from flobc.chain.offchain_metadata import load_sites
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.decryption_keys import attach_decryption_keys
-from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings, load_tests
+from flobc.chain.run_directory import is_run_directory, load_settings, load_stored_genesis, load_tests
 from flobc.chain.verification import require_chain_id
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options, require_height
 from flobc.cli.click_extensions import Group, argument, bundle, flag, option
@@ -38,6 +40,7 @@ from flobc.cli.shared_options import (
 from flobc.config.directories import get_data_directory
 from flobc.config.value_types import ValueType, path, whole
 from flobc.errors import DataError, TransientError, UsageError
+from flobc.host.documents import read_document
 from flobc.learning.data.task_uri import PREFIX, parse_data_name
 from flobc.learning.task_api.capabilities import (
     DataDependentTask,
@@ -50,8 +53,7 @@ from flobc.learning.task_api.model_files import CONSTANT_PREFIX
 from flobc.learning.task_api.task import DataSource, Splits, Task
 from flobc.learning.tasks.registry import get_agreed_task
 from flobc.model_export.card import NO_TEST_SET
-from flobc.model_export.export import export_folder, export_model, read_model
-from flobc.model_export.folder import BLOCKS, MANIFEST
+from flobc.model_export.export import export_folder, export_model
 from flobc.model_export.proof import read_folder_blocks
 from flobc.ops.polling import wait_until
 from flobc.preparation.data_shards import find_source
@@ -201,7 +203,7 @@ def read_source(root: Path | None) -> DataSource | None:
     """Return where a run's data is, or None for a chain that is not a run on this machine."""
     if root is None or not is_run_directory(root):
         return None
-    settings = load_settings(root, load_genesis(root).params)
+    settings = load_settings(root, load_stored_genesis(root).params)
     return find_source(settings.data_directory, settings.seed)
 
 
@@ -311,7 +313,7 @@ def evaluate(
         raise UsageError("--partition-by needs --data; name a table.")
 
     root = location.path
-    if root is not None and _is_exported_model(root):
+    if root is not None and is_exported_model(root):
         if data is None or height is not None or task_name:
             raise UsageError(f"{root.name} is one exported model, so it needs --data and takes no --height or --task.")
         results = evaluate_export(root, data, partition_by or "", _read_training(root))
@@ -330,11 +332,6 @@ def evaluate(
     print_results(measure_chain(reader, model_height, task, splits), notes=[], console=console)
     if root is not None and has_changed(root, splits):
         console.warn("This is not the data with which the run began, so the model may have trained on its test set.")
-
-
-def _is_exported_model(location: Path) -> bool:
-    """Return whether a path is a file or a folder that ``flobc model export`` wrote, and not a chain."""
-    return location.suffix == ".safetensors" or (location / "flobc.json").exists()
 
 
 def _load_task_and_source(
@@ -399,7 +396,7 @@ def _read_training(export: Path, block: Block | None = None) -> Training | None:
 
     try:
         manifest_file = export / MANIFEST if export.is_dir() else export.with_suffix(".json")
-        manifest = json.loads(manifest_file.read_bytes())
+        manifest = json.loads(read_document(manifest_file))
         kind, _, options = str(manifest["task"]).partition(":")
         if kind != PREFIX or not manifest["height"]:  # not a task of --data, or the untrained first model
             return None

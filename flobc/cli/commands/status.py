@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flobc.adapters.filesystem.directory_locks import find_holder
-from flobc.analysis.absences import Attendance, read_attendance
+from flobc.analysis.absences import Attendance, list_known_trainers, read_attendance
 from flobc.analysis.convergence import ChainCommands, build_release_commands, describe_convergence
 from flobc.analysis.directory_commands import find_commands
 from flobc.analysis.problem_notices import NoticeWatch, describe_notice, describe_site_table, list_sentences
@@ -38,6 +38,7 @@ from flobc.protocol.genesis import Genesis, get_chain_id, has_scores
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ChainParams
 from flobc.protocol.trust import get_agreed_sizes
+from flobc.protocol.versions import is_current_protocol, name_source
 from flobc.report.traffic import compute_traffic
 from flobc.runtime.disk_usage import UsageRecord, find_records, show_record
 from flobc.runtime.health_issues import COMMON_EXAMPLES_WARNING_FILE, read_health_issues
@@ -72,15 +73,20 @@ def status(location: ChainLocation, console: Console) -> None:
     if study_facts:
         data["study_facts"] = study_facts
 
-    traffic = compute_traffic(reader.genesis, len(reader.find_configuration().validators))
+    # Traffic and tolerance follow from the rules, which this release has only for its own protocol version.
+    has_rules = is_current_protocol(reader.genesis.version)
+    if has_rules:
+        traffic = compute_traffic(reader.genesis, len(reader.find_configuration().validators))
+        data["traffic"] = asdict(traffic)
+        shown.append(("traffic", traffic))
+
     stores = {} if path is None else find_records(path)
     readers = describe_readers(reader.genesis, reader.light_client.reconfigurations)
-    data |= {"traffic": asdict(traffic), **describe_stores(stores), "readers": readers}
-    shown.append(("traffic", traffic))
+    data |= {**describe_stores(stores), "readers": readers}
     shown += [(store, show_record(record)) for store, record in stores.items()]
     shown.append(("updates", readers))
 
-    tolerance = describe_tolerance(reader, path)
+    tolerance = describe_tolerance(reader, path) if has_rules else {}
     data |= tolerance
     shown += describe_fields(tolerance)
 
@@ -106,7 +112,7 @@ def status(location: ChainLocation, console: Console) -> None:
     shown += describe_fields(stall)
 
     data["converged"] = bool(watch.find_convergence())
-    if data["converged"]:
+    if data["converged"] and has_rules:
         commands = find_chain_commands(location)
         shown.append(("converged", describe_convergence(reader.height, commands, annotations, coverage)))
 
@@ -213,7 +219,9 @@ def find_chain_commands(location: ChainLocation) -> ChainCommands:
 
 
 def find_attendance(reader: ChainReader) -> Attendance | None:
-    """Return which trainers take part at the newest block, or warn and return None if this is unknown."""
+    """Return which trainers take part at the newest block, or None if this is unknown. A fault gives a warning."""
+    if not is_current_protocol(reader.genesis.version):
+        return None
     try:
         return read_attendance(reader, reader.height)
     except FlobcError as error:
@@ -255,16 +263,29 @@ def describe_chain(
         data["finished"] = reader.height >= rounds
     data |= _describe_rules(genesis, configuration)
 
-    if attendance is None:
-        data |= describe_trainers(configuration.params, genesis.trainers)
+    if not is_current_protocol(genesis.version):
+        data |= _describe_old_chain(reader, configuration.params)
     else:
-        data |= describe_trainers(configuration.params, attendance.trainers)
+        trainers = genesis.trainers if attendance is None else attendance.trainers
+        data |= describe_trainers(configuration.params, trainers)
+        data["influence"] = describe_influence(configuration.params, trainers)
+    if attendance is not None:
         data["trainers_taking_part"] = attendance.taking_part
 
     core = find_core_state(reader)
     if core is not None:
         data |= describe_forgetting(core)
     return data
+
+
+def _describe_old_chain(reader: ChainReader, params: ChainParams) -> dict[str, object]:
+    """Return as JSON data the trainers of a chain with an earlier protocol version, and what cannot be shown of it."""
+    version = reader.genesis.version
+    return {
+        **describe_trainers(params, list_known_trainers(reader)),
+        "protocol": version,
+        "not_shown": f"trust, absences, removals, influence and traffic, which need {name_source(version)}",
+    }
 
 
 def _describe_head(reader: ChainReader) -> dict[str, object]:
@@ -327,9 +348,9 @@ def find_core_state(reader: ChainReader) -> CoreState | None:
 
 
 def describe_trainers(params: ChainParams, trainers: Collection[bytes]) -> dict[str, object]:
-    """Return as JSON data how many trainers there are, how many have an agreed size, and what they can do."""
+    """Return as JSON data how many trainers there are, and how many have an agreed size."""
     agreed = sum(key in trainers for key in get_agreed_sizes(params.weights))
-    return {"trainers": len(trainers), "agreed_sizes": agreed, "influence": describe_influence(params, trainers)}
+    return {"trainers": len(trainers), "agreed_sizes": agreed}
 
 
 def describe_forgetting(core: CoreState) -> dict[str, object]:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import click
 
+from flobc.chain.model_folder import FOLDS, MODEL
 from flobc.cli.click_extensions import Group, argument, flag, option
 from flobc.cli.model_report import print_site_table
 from flobc.cli.output import Console, print_fields
@@ -24,11 +25,9 @@ from flobc.cli.site_location import (
 from flobc.cli.study_proposal import propose
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.party_files import new_directory, require_new
-from flobc.model_export.folder import FOLDS
 from flobc.ports.sites import SiteClient
 from flobc.studies.rules.disclosure import describe_misfit
 from flobc.studies.site.dataset_sizes import compare_with_data
-from flobc.studies.site.directory import MODEL
 from flobc.studies.site.overview import Overview, StudyView
 from flobc.studies.site.public_files import copy_results, read_outcome_proof, read_overview
 from flobc.studies.site.requests import Approve, CheckAgain, Decline, StartNow

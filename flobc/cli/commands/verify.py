@@ -14,12 +14,20 @@ from flobc.analysis.site_table import SiteTotals
 from flobc.chain.annotations import SiteNodes
 from flobc.chain.block_checks import damage_breaks
 from flobc.chain.locations import open_segments
+from flobc.chain.model_folder import is_model_folder, is_study_folder
 from flobc.chain.offchain_metadata import load_sites
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.base import STUDY
 from flobc.chain.run_directory import SITE_NODES
 from flobc.chain.trainer_rounds import describe_trainer_rounds
-from flobc.chain.verification import VerifyReport, count_blocks, require_chain_id, require_complete, require_head
+from flobc.chain.verification import (
+    VerifyReport,
+    count_blocks,
+    describe_old_rules,
+    require_chain_id,
+    require_complete,
+    require_head,
+)
 from flobc.chain.verify_segments import Segment, verify_segments
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options
 from flobc.cli.click_extensions import argument, bundle, command, flag, option
@@ -37,7 +45,7 @@ from flobc.cli.shared_options import ANY_PATH, chain_id_option
 from flobc.config.value_types import digest
 from flobc.errors import IncompleteError, UsageError, VerificationError
 from flobc.host.process_memory import keep_freed_memory
-from flobc.model_export.folder import is_model_folder, is_study_folder
+from flobc.protocol.versions import is_current_protocol
 
 if TYPE_CHECKING:
     from flobc.adapters.grpc import TlsSettings
@@ -222,7 +230,7 @@ def _describe_report(report: VerifyReport) -> dict[str, object]:
 
 def _require_complete(report: VerifyReport, study: StartedStudy | None) -> None:
     unreadable_heights = report.certificate_only
-    if study is not None and unreadable_heights:
+    if study is not None and unreadable_heights and is_current_protocol(report.protocol):
         sentence = (
             f"the updates of {count_blocks(unreadable_heights)} cannot be read here; {_advise_recomputing(study)}."
         )
@@ -317,6 +325,8 @@ def _verify_study_folder(folder: Path, pins: Pins, console: Console, *, full: bo
         raise UsageError(f"A study's folder has no updates; {_advise_recomputing(study)}.")
 
     warnings = [*report.unchecked, *pins.list_warnings(study)]
+    if any(delivery.has_chain for delivery in report.deliveries) and not is_current_protocol(study.genesis.version):
+        warnings.insert(0, describe_old_rules(study.genesis.version))
     for warning in warnings:
         console.warn(warning)
     limits = pins.list_limits(study, has_blocks=bool(report.headers))
@@ -351,11 +361,16 @@ def show_report(report: VerifyReport, *, full: bool) -> Fields:
         log_clause = (
             f", and the log that led to the first {num_logged}" if num_logged else "; there was no log to check"
         )
+    is_old = not is_current_protocol(report.protocol)
+    if is_old:
+        log_clause = ", and the signatures of updates"
 
     models_text = f"{len(report.recomputed)} recomputed, each with the same digest" if full else "not recomputed"
     if report.forgotten:
         models_text += f"; not {count_blocks(report.forgotten)}, because updates were forgotten on request"
-    if not full:
+    if is_old:
+        models_text = "each stored one has its certified digest; not recomputed"
+    elif not full:
         models_text += "; to recompute them, run flobc verify --full"
 
     yield "chain", report.chain.hex()
@@ -366,7 +381,12 @@ def show_report(report: VerifyReport, *, full: bool) -> Fields:
         yield "reconfigured", f"by block {', '.join(map(str, report.reconfigurations))}"
     yield "trainers", describe_trainer_rounds(report.trainers, report.blocks_checked)
     yield "models", models_text
-    yield "records", describe_rejected(report.rejected_records)
+    yield (
+        "records",
+        f"not replayed; they have protocol version {report.protocol}"
+        if is_old
+        else describe_rejected(report.rejected_records),
+    )
     yield "updates", report.readers
     if report.epsilon is not None:
         yield "privacy", f"each trainer spent at most epsilon {report.epsilon:.4g}"

@@ -6,16 +6,16 @@ import { bytesToHex, concatBytes, hexToBytes } from "./vendor/noble-hashes/utils
 
 const CLOSINGS = ["genesis", "complete", "majority", "deadline", "reconfiguration", "keys"];
 
-const REASONS = ["accepted", "low score", "fault", "superseded", "low trust", "backstop", "too few", "not unmasked"];
 const FAULTS = ["none", "bad length", "bad encoding", "non finite", "out of range", "norm mismatch", "norm bound"];
 const TREATMENTS = [
   "unused", "used", "shortened", "reweighted", "per coordinate", "left out", "too long", "undisclosed",
 ];
 // The same words as in flobc/chain/summary.py, by reason, by treatment, and by level.
-const BY_REASON = [
-  null, "rejected for its score", "rejected for a fault", "replaced by a newer update",
-  "rejected for low trust", "left out by the backstop", "left out, because too few updates were usable",
-  "left out, because the round's sum could not be unmasked",
+const REASONS = [
+  ["accepted", null], ["low score", "rejected for its score"], ["fault", "rejected for a fault"],
+  ["superseded", "replaced by a newer update"], ["low trust", "rejected for low trust"],
+  ["backstop", "left out by the backstop"], ["too few", "left out, because too few updates were usable"],
+  ["not unmasked", "left out, because the round's sum could not be unmasked"],
 ];
 const BY_TREATMENT = [
   "has no weight", "used", "used, but shortened", "used, but reweighted by the rule", "used per coordinate",
@@ -24,12 +24,21 @@ const BY_TREATMENT = [
 const BACKSTOPS = ["did not act", "step without the server optimiser", "shorter step", "no step"];
 const WEIGHT_ONE = 2 ** 20, FACTOR_ONE = 2 ** 16;
 
-export const isScored = ({ reason }) => !["fault", "superseded"].includes(REASONS[reason]);
+// The layouts here are today's. For an earlier protocol version, the server says which fields it lacks, and how it
+// numbers the reasons (CHAIN-40).
+let laterFields = [], reasons = REASONS;
+export function useOldLayouts(old) {
+  laterFields = old.lacks;
+  reasons = old.reasons;
+}
+const has = (field) => !laterFields.includes(field);
+
+export const isScored = ({ reason }) => !["fault", "superseded"].includes(reason);
 
 export function describeOutcome({ reason, fault, treatment }) {
-  const isHeldBack = ["backstop", "too few", "not unmasked"].includes(REASONS[reason]);
+  const isHeldBack = ["backstop", "too few", "not unmasked"].includes(reason);
   if (isHeldBack || treatment === "left out" || treatment === "too long") return "left out";
-  return REASONS[reason] === "fault" ? FAULTS[fault] : REASONS[reason];
+  return reason === "fault" ? FAULTS[fault] : reason;
 }
 
 // Numbers on a page are rounded, so they may differ from the exact value by half of their last digit.
@@ -90,10 +99,10 @@ export function readHeader(hex) {
     log_digest: reader.digest(), num_decisions: reader.u32(), decisions_root: reader.digest(),
     evidence_root: reader.digest(), state: reader.digest(), model: reader.digest(), closing: CLOSINGS[reader.u8()],
     step: reader.u32(), loss: reader.optionalI64(), metric: reader.optionalI64(),
-    backstop: BACKSTOPS[reader.u8()], passes_root: reader.digest(), summary: reader.digest(),
+    backstop: BACKSTOPS[reader.u8()], passes_root: reader.digest(), summary: has("Header.summary") ? reader.digest() : null,
     rule: reader.text() || "none", optimizer_steps: reader.u64(), moments: reader.digests(),
     residual: reader.u8() ? reader.digest() : null, model_step: reader.u8() ? reader.digest() : "none",
-    rule_state: reader.digests(), unmasking: reader.u8() ? reader.digest() : null,
+    rule_state: has("Header.rule_state") ? reader.digests() : [], unmasking: reader.u8() ? reader.digest() : null,
     validators: reader.digests(), configured_at: reader.u64(), next_validators: reader.u8() ? reader.digests() : null,
   };
   return header.next_validators === null ? reader.end(header) : header; // the next params follow; pages show none
@@ -106,8 +115,8 @@ export function readDecision(hex) {
     fault: reader.u8(), score: reader.i32(), staleness: reader.u32(), discount: reader.u32(), weight: reader.u32(),
     votes: reader.digest(), share: reader.u32(), treatment: TREATMENTS[reader.u8()], clip: reader.u32(),
   };
-  const explanation = BY_REASON[decision.reason] ?? BY_TREATMENT[TREATMENTS.indexOf(decision.treatment)];
-  return reader.end({ ...decision, explanation });
+  const [reason, why] = reasons[decision.reason] ?? [];
+  return reader.end({ ...decision, reason, explanation: why ?? BY_TREATMENT[TREATMENTS.indexOf(decision.treatment)] });
 }
 
 // Read what pages show of a scoring pass: for each validator, the losses of the parent and the model, and then the
@@ -120,7 +129,7 @@ export function readPass(hex) {
     reader.skipList(4); // scores
     reader.skipList(4); // novelties
     reader.move(4 + 8); // the loss of a constant answer, and the metric
-    for (let filled = reader.u32(); filled > 0; filled--) losses.push(reader.f32());
+    for (let filled = has("Measurement.filled_losses") ? reader.u32() : 0; filled > 0; filled--) losses.push(reader.f32());
     rows.push({ backstop, validator, losses });
   }
   return reader.end(rows);
@@ -155,7 +164,7 @@ export function readValidators(data) {
     for (let texts = 3; texts > 0; texts--) reader.text(); // type, kind, digest
   }
   reader.move(12);
-  for (let computed = reader.u32(); computed > 0; computed--) {
+  for (let computed = has("ModelSpec.computed") ? reader.u32() : 0; computed > 0; computed--) {
     for (let texts = 2; texts > 0; texts--) reader.text(); // name, sketch
     reader.move(1);
   }

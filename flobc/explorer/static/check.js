@@ -2,7 +2,7 @@
 
 import {
   computeDigest, computeLowerMedian, computeRoot, describeOutcome, isClip, isIncluded, isLoss, isMillionths, isScored,
-  isWeight, readDecision, readHeader, readPass, readSeal, readVotes,
+  isWeight, readDecision, readHeader, readPass, readSeal, readVotes, useOldLayouts,
 } from "./chain.js";
 import { checkCertificate, findValidators } from "./seals.js";
 
@@ -93,11 +93,12 @@ async function checkBlock(bytes, genesis) {
   return `the header's digest is ${digest.slice(0, 16)}, and ${sealed}; all ${bytes.decisions.length} decisions match its Merkle root`;
 }
 
-function checkVotes(hex, decision, header) {
+function checkVotes({ votes: hex, old }, decision, header) {
   require(computeDigest("CountedVotes", hex) === decision.votes, "the votes do not match the digest in the decision");
   const votes = readVotes(hex);
   const shown = Array.from(document.querySelectorAll("[data-vote]"), (row) => row.dataset.vote);
   require(votes.map((vote) => `${vote.validator}:${vote.score}`).join() === shown.join(), "this page shows other votes");
+  if (old) return; // only its own release knows how these votes gave the score
   if (header.passes_root !== computeRoot([]) && header.unmasking === null && isScored(decision)) {
     // joint scoring takes the highest vote that more than a third of the validators reach (JOINT-10)
     const doubted = Math.floor(header.validators.length / 3);
@@ -121,7 +122,7 @@ async function checkUpdate(bytes, genesis) {
   require(document.querySelector("[data-height]").textContent === header.height, "the proof belongs to another block");
   require(bytes.size === header.num_decisions, "the proof belongs to another Merkle tree");
   require(isIncluded(bytes.decision, bytes.index, bytes.size, bytes.path, header.decisions_root), "the Merkle proof does not lead to the header's root");
-  if (bytes.votes !== null) checkVotes(bytes.votes, decision, header);
+  if (bytes.votes !== null) checkVotes(bytes, decision, header);
   const sealed = await requireSealed(header, computeDigest("Header", bytes.header), bytes, genesis);
   return `this is decision ${bytes.index + 1} of ${bytes.size} in block ${header.height}, and ${sealed}`;
 }
@@ -147,7 +148,9 @@ async function check() {
     const [bytesResponse, genesisResponse] = await Promise.all([get(bytes), get("/genesis")]);
     const genesis = new Uint8Array(await genesisResponse.arrayBuffer());
     const checkPage = kind === "block" ? checkBlock : checkUpdate;
-    const sentence = await checkPage(await bytesResponse.json(), genesis);
+    const encoded = await bytesResponse.json();
+    if (encoded.old) useOldLayouts(encoded.old);
+    const sentence = await checkPage(encoded, genesis);
     mark("good", "Verified in your browser:", `${sentence}.`);
   } catch (error) {
     if (error instanceof TypeError) mark("", "Not checked:", "the bytes cannot be fetched; reload the page.");

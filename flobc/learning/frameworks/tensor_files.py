@@ -18,6 +18,7 @@ import numpy as np
 from safetensors import SafetensorError, safe_open
 
 from flobc.errors import DataError
+from flobc.host.documents import read_document
 from flobc.learning.data.task_uri import ENCODING
 from flobc.learning.task_api.model_files import ADAPTER_CONFIG, DIGEST_PREFIXES, list_model_files
 from flobc.learning.task_api.task import Vector, compute_tensor_digest
@@ -163,7 +164,7 @@ def _require_no_other_files(folder: Path, spec: ModelSpec) -> None:
 
 def _read_field(path: Path, name: str) -> Any:
     try:
-        return json.loads(path.read_bytes()).get(name) if path.is_file() else None
+        return json.loads(read_document(path)).get(name) if path.is_file() else None
     except (ValueError, AttributeError, RecursionError) as error:
         raise DataError(f"{path.name} is damaged ({error})") from error
 

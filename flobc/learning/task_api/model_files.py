@@ -9,6 +9,7 @@ import json
 from pathlib import Path, PureWindowsPath
 
 from flobc.errors import DataError
+from flobc.host.documents import read_document
 from flobc.protocol.genesis import ModelSpec
 
 FILE_PREFIX = "file:"
@@ -41,7 +42,7 @@ def compute_file_digest(path: Path) -> bytes:
     # An adapter's revision counts, because peft loads the base at this commit.
     ignored_fields = _PARTY_SPECIFIC_FIELDS if path.name == ADAPTER_CONFIG else (*_PARTY_SPECIFIC_FIELDS, "revision")
     try:
-        fields = {name: value for name, value in json.loads(path.read_bytes()).items() if name not in ignored_fields}
+        fields = {name: value for name, value in json.loads(read_document(path)).items() if name not in ignored_fields}
     except (ValueError, AttributeError, RecursionError) as error:
         raise DataError(f"{path.name} is damaged ({error})") from error
     # Each party has the pretrained base in another folder, so all absolute paths count as equal.

@@ -16,6 +16,7 @@ from torch import nn
 
 from flobc.errors import DataError, ProtocolError, UsageError
 from flobc.extras import require_extras
+from flobc.host.documents import read_document
 from flobc.learning.data.chats import CHATS, Chat
 from flobc.learning.data.loader import build_data_options, build_splits, describe_left_out, load_own
 from flobc.learning.data.task_uri import ALL_WEIGHTS, ENCODING, TUNINGS, TaskUri, Tuning, parse_tuning, resolve
@@ -39,8 +40,8 @@ from flobc.learning.tasks.export_files import read_exported_encoding
 from flobc.learning.tasks.own_data import DataTask, add_encoding
 from flobc.learning.tasks.pretrained import PretrainedModel
 from flobc.learning.user_code.signatures import read_signature
+from flobc.old_formats.layouts import decode_stored_genesis
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
-from flobc.protocol.genesis import decode_genesis
 
 logger = logging.getLogger(__name__)
 
@@ -304,7 +305,7 @@ def _choose_precision(base: str) -> dict[str, Any]:
 def _load_adapter(folder: Path, options: Mapping[str, Any]) -> Any:
     """Return an exported adapter on its base, which must be the chain's (CHAIN-19)."""
     try:
-        model = decode_genesis((folder / "genesis").read_bytes(), str(folder)).model
+        model = decode_stored_genesis(read_document(folder / "genesis"), str(folder)).model
     except (OSError, ProtocolError) as error:
         raise UsageError(f"Cannot read the genesis in {folder} ({error}); export the model again.") from error
 

@@ -4,7 +4,8 @@ import json
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from flobc.errors import DataError, VersionError
+from flobc.errors import DataError
+from flobc.host.documents import read_document
 from flobc.learning.data.task_uri import ENCODING
 from flobc.protocol.versions import read_format
 
@@ -22,14 +23,14 @@ def read_exported_encoding(path: Path) -> dict[str, Any]:
 
     try:
         if path.is_dir():
-            manifest = json.loads((path / "flobc.json").read_bytes())
+            manifest = json.loads(read_document(path / "flobc.json"))
             read_format("flobc-model", manifest, str(path))
             encoding = manifest.get(ENCODING)
         else:
             with safe_open(path, "np") as file:
                 names = file.keys()
                 encoding = json.loads(file.get_tensor(ENCODING).tobytes()) if ENCODING in names else None
-    except VersionError:
+    except DataError:
         raise
     except Exception as error:  # the library has error classes of its own
         raise _build_unreadable(path, error) from error

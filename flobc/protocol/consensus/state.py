@@ -80,6 +80,7 @@ from flobc.protocol.sync_schemes import RoundView, decide, get_oldest_base, get_
 from flobc.protocol.trust import TrustState
 from flobc.protocol.trust_policies import admit_genesis
 from flobc.protocol.update_protection import MASKED, get_protection
+from flobc.protocol.versions import is_current_protocol
 
 _ABSENT = tuple(status for status in Status if status.is_absent)
 MAX_UPDATES = 2**32 - 1
@@ -704,24 +705,25 @@ def is_decided(state: ChainState, update: PendingUpdate) -> bool:
 def build_initial_state(genesis: Genesis) -> ChainState:
     """Return the state before the first record. Block 0 stands for the genesis itself (CHAIN-1).
 
+    Under an earlier protocol version, it has only the members, because all else follows from that version's rules.
+
     Raises:
         UsageError: No chain can run with this genesis.
     """
-    validate_genesis(genesis)
     chain = get_chain_id(genesis)
-
     trainers = {trainer: TrainerEntry(admitted_height=0, by_genesis=True) for trainer in genesis.trainers}
-    core = CoreState(
-        height=0,
-        position=0,
-        log_digest=NO_DIGEST,
-        trust=admit_genesis(genesis.params.trust, genesis.trainers),
-        trainers=trainers,
-        norm_bounds={0: genesis.params.aggregation.norm_cap},
-        recipients={0: genesis.validators},
-        samples=draw_next_sample(genesis.params, trainers, samples={}, base=0, seed=compute_seed(0)),
-        cohort=build_first_cohort(genesis.model) if get_protection(genesis.params) is MASKED else None,
-    )
+    core = CoreState(height=0, position=0, log_digest=NO_DIGEST, trust=TrustState(), trainers=trainers)
+
+    if is_current_protocol(genesis.version):
+        validate_genesis(genesis)
+        core = replace(
+            core,
+            trust=admit_genesis(genesis.params.trust, genesis.trainers),
+            norm_bounds={0: genesis.params.aggregation.norm_cap},
+            recipients={0: genesis.validators},
+            samples=draw_next_sample(genesis.params, trainers, samples={}, base=0, seed=compute_seed(0)),
+            cohort=build_first_cohort(genesis.model) if get_protection(genesis.params) is MASKED else None,
+        )
 
     header = Header(
         chain=chain,
@@ -742,6 +744,15 @@ def build_initial_state(genesis: Genesis) -> ChainState:
     )
     head = Block(header, certificate=(), body=EMPTY_BODY)
     return ChainState(genesis, chain, head, core, get_first_configuration(genesis))
+
+
+def is_parent(genesis: Genesis, parent: bytes, header: Header) -> bool:
+    """Return whether a header of this chain follows the one with the digest ``parent`` (CHAIN-8).
+
+    The header of block 0 commits to the first state, which only the chain's own rules can compute. Without them, the
+    chain id alone ties block 1 to the genesis.
+    """
+    return header.parent == parent or (header.height == 1 and not is_current_protocol(genesis.version))
 
 
 def build_closed_state(
@@ -765,7 +776,7 @@ def build_closed_state(
     header = block.header
     head = Block(parent.header, parent.certificate, EMPTY_BODY) if header.height > 1 else initial_state.head
 
-    if (head.height + 1, compute_header_digest(head.header)) != (header.height, header.parent):
+    if head.height + 1 != header.height or not is_parent(genesis, compute_header_digest(head.header), header):
         raise VerificationError(header.height, "CHAIN-8", "the block does not follow the header before it")
     defect = find_body_defect(header, block.body)
     if defect is not None:
@@ -780,7 +791,7 @@ def build_closed_state(
         core=core,
         configuration=configuration,
         reconfigurations=tuple(certified for certified in reconfigurations if certified.header.height < header.height),
-        closed=build_closed_round(block, configuration.params),
+        closed=build_closed_round(block, configuration.params) if is_current_protocol(genesis.version) else None,
         recovery=Recovery(progress=(header.height, bool(block.certificate))),
     )
 

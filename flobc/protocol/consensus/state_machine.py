@@ -73,6 +73,7 @@ from flobc.protocol.messages import (
     get_sender,
 )
 from flobc.protocol.sync_schemes import advance_step
+from flobc.protocol.versions import require_rules
 
 MAX_RECORD_BYTES = 256 * 1024
 """Longest log record (WIRE-11). A full batch of votes with all its headers takes about half of it."""
@@ -245,7 +246,12 @@ def take_record(state: ChainState, data: bytes) -> Step:
 
 
 def fold_log(state: ChainState, records: Iterable[bytes]) -> Iterator[Step]:
-    """Apply the records of a log one after the other and yield each step."""
+    """Apply the records of a log one after the other and yield each step.
+
+    Raises:
+        OldVersionError: The chain has the rules of an earlier protocol version.
+    """
+    require_rules(state.genesis.version, "replay its log")
     for record in records:
         step = take_record(state, record)
         state = step.after

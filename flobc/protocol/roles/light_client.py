@@ -28,7 +28,7 @@ from flobc.protocol.certificates import (
     verify_certified_headers,
 )
 from flobc.protocol.configuration import MAX_RECONFIGURATIONS, Configuration
-from flobc.protocol.consensus.state import ChainState, CoreState, build_initial_state
+from flobc.protocol.consensus.state import ChainState, CoreState, build_initial_state, is_parent
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Seal
 
@@ -92,7 +92,7 @@ class LightClient:
             raise VerificationError(
                 height, "CHAIN-8", f"the block at height {height} claims to be block {header.height}"
             )
-        if header.parent != parent:
+        if not is_parent(self.genesis, parent, header):
             named_parent = header.parent.hex()[:12]
             raise VerificationError(
                 height,

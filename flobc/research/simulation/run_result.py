@@ -19,6 +19,7 @@ from flobc.analysis.problem_notices import Notice, NoticeWatch, describe_notice
 from flobc.analysis.site_table import SiteTable
 from flobc.chain.annotations import Annotations, SiteNodes
 from flobc.chain.best_model import list_better_tested
+from flobc.chain.certified_models import read_model
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import RoundReport, TestReport
@@ -43,7 +44,6 @@ from flobc.learning.task_api.trigger_results import TriggerResult, describe_back
 from flobc.learning.task_api.triggers import Probe, measure_triggers
 from flobc.learning.user_code.plugins import explaining_changed_functions
 from flobc.learning.user_code.rule_state import decode_state
-from flobc.model_export.export import read_model
 from flobc.node.plugin_calls import join_pages
 from flobc.preparation.data_shards import Shards
 from flobc.preparation.genesis_builder import PreparedChain

@@ -58,7 +58,7 @@ from flobc.preparation.genesis_builder import (
     validate_same_model,
 )
 from flobc.preparation.member_names import order_by_site
-from flobc.preparation.resolve import describe_settings, end_at, fit_training, note_codec_reason
+from flobc.preparation.resolve import describe_settings, end_at, fit_training, note_codec_reason, set_start
 from flobc.preparation.run_sites import list_sites
 from flobc.preparation.stored_encoding import record_data, restore_encoding
 from flobc.protocol.best_model import get_monitored
@@ -547,7 +547,7 @@ def prepare_run(
 ) -> PreparedChain:
     """Return the keys, the genesis and the first model of a new or a resumed run.
 
-    A resumed run keeps the names, sizes, training settings and metric of its genesis.
+    A resumed run keeps the names, sizes, training settings, metric and salt of its genesis.
 
     Args:
         settings: The value of every parameter.
@@ -562,6 +562,11 @@ def prepare_run(
     """
     assign_all_nodes(task)
     stored_genesis = load_genesis(root) if root is not None and is_run_directory(root) else None
+
+    # A resumed run has its first model. The chain that it started from may be gone by now, or may have trained on.
+    start_from = settings.start_from
+    if root and stored_genesis and FileModels(root / "models").has(stored_genesis.initial_model):
+        settings = set_start(settings, None)
 
     if simulation:
         prepared = prepare_simulation(simulation, task, shards, secret_key_seed)
@@ -583,8 +588,14 @@ def prepare_run(
             training=stored_genesis.training,
             metric=stored_genesis.metric,
             names=stored_genesis.names,
+            salt=stored_genesis.salt,
         )
-        prepared = dataclasses.replace(prepared, genesis=genesis, names={**prepared.names, **stored_genesis.names})
+        prepared = dataclasses.replace(
+            prepared,
+            genesis=genesis,
+            names={**prepared.names, **stored_genesis.names},
+            settings=set_start(prepared.settings, start_from),
+        )
         prepared = _adopt_first_model(root, prepared, stored_genesis)
         validate_same_run(root, prepared)
         validate_same_task(root, prepared, shards)
@@ -599,7 +610,8 @@ def prepare_run(
 def _adopt_first_model(root: Path, prepared: PreparedChain, stored: Genesis) -> PreparedChain:
     """Return the chain with the stored run's first model, if this machine's model differs from it only by rounding.
 
-    This lets a run resume on another machine. Any other difference stays, so that ``validate_same_run`` reports it.
+    This lets a run resume on another machine. A run that started from an earlier model always keeps it. Any other
+    difference stays, so that ``validate_same_run`` reports it.
     """
     is_identical = prepared.genesis.first_vectors == stored.first_vectors and prepared.genesis.model == stored.model
     if is_identical:
@@ -608,7 +620,8 @@ def _adopt_first_model(root: Path, prepared: PreparedChain, stored: Genesis) -> 
     first_model = FileModels(root / "models").get(stored.initial_model)
     if first_model is None or not is_same_model(prepared.genesis.model, stored.model):
         return prepared
-    if not is_same_first_model(first_model, prepared.initial_model, stored.model):
+    is_earlier_model = prepared.settings.start_from is not None
+    if not is_earlier_model and not is_same_first_model(first_model, prepared.initial_model, stored.model):
         return prepared
 
     genesis = dataclasses.replace(

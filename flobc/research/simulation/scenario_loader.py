@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.text_files import load_text
-from flobc.chain.seeded_keys import SEEDED_NOISE_SALT, derive_operator
+from flobc.chain.salts import mark_seeded_noise
+from flobc.chain.seeded_keys import derive_operator
 from flobc.config import yaml_loader
 from flobc.config.attack_notation import validate_counts
 from flobc.config.file_validation import read_model
@@ -316,7 +317,7 @@ def prepare_simulation(
     common = find_common_examples(settings, task) if shards is None else shards.common_examples
     genesis, initial_model = build_genesis(settings, task, first_trainers, first_validators, agreements, names, common)
     if genesis.params.privacy.noise and secret_key_seed is None:
-        genesis = dataclasses.replace(genesis, salt=SEEDED_NOISE_SALT)
+        genesis = dataclasses.replace(genesis, salt=mark_seeded_noise(genesis.salt))
 
     fitted_settings = fit_to_model(settings, task, genesis.model)
     return PreparedChain(task, fitted_settings, genesis, initial_model, trainers, validators, names, common)

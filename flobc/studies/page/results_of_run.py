@@ -8,11 +8,12 @@ from typing import Any
 import numpy as np
 
 from flobc.analysis.delivered_model import choose_height
+from flobc.chain.certified_models import read_model
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.disclosure import FEWEST_PERSONS, protect_encoding
 from flobc.learning.data.loader import TableRows
 from flobc.learning.data.table_encoding import read_encoding
-from flobc.model_export.export import read_model
+from flobc.preparation.earlier_model import starts_from_model
 from flobc.research.simulation.run_result import RunResult
 from flobc.studies.page.results_page import FILES
 from flobc.studies.results.disclosure import release
@@ -61,7 +62,7 @@ def measure_run(run: RunResult, title: str, *, with_alone: bool) -> Results:
     )
 
     schema, notes = _derive_schema(encoding, table)
-    if "start_from=" in reader.genesis.task:
+    if starts_from_model(reader.genesis):
         notes.append("If the earlier model was trained on these test patients, the figures are too good.")
 
     sites = []

@@ -8,9 +8,9 @@ from importlib.resources import files
 from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.chain.model_folder import PAGE
 from flobc.errors import DataError, MissingExtraError
 from flobc.extras import require_extras
-from flobc.model_export.folder import PAGE
 from flobc.studies.results.results import Results, SiteResult
 
 __all__ = [

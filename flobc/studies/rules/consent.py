@@ -86,7 +86,7 @@ class Participation:
         exposure: What the model that the site measures has seen of them.
         report: What the site publishes at the end.
         protocol: The study's protocol version.
-        sums: The terms of the study's sums. A state of format 1 lacks them until ``apply_board`` adds them.
+        sums: The terms of the study's sums. A state of format 1 lacks them until it is read.
         proposer: The name of the member that proposed the study. A state of format 1 lacks it.
         measures_model: Whether the site reports the metrics of a model without training it in this study.
         slot_taken_s: When the consent took a slot, in seconds since 1970, or None.

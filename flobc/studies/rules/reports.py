@@ -7,11 +7,12 @@ from dataclasses import dataclass
 from typing import Literal
 
 from flobc.errors import DataError
+from flobc.old_formats.layouts import has_field
 from flobc.studies.results.figures import parse_figures
 from flobc.study_proof.documents import require, validate_text
 from flobc.study_proof.proof import StartedStudy, StudyProof, read_proof
 from flobc.study_proof.record_files import read_signer, read_statuses
-from flobc.study_proof.records import BoardRecord, Report, Status, Stop, decode_body, format_figures, verify_record
+from flobc.study_proof.records import BoardRecord, Report, Status, Stop, format_figures, verify_record
 
 ReportDefect = Literal["forged", "malformed", "late", "of another model", "from a site without a part"]
 STRANGER = "an unknown site"
@@ -87,7 +88,7 @@ def read_report(study: StartedStudy, record: BoardRecord) -> Report:
 
     proposal = study.proposed.proposal
     try:
-        report = decode_body(Report, record)
+        report = study.decode_answer(Report, record)
         require(report.study == study.proposed.id and report.recomputed <= proposal.rounds, "it is of another study")
         require(is_release(report.software), "it names no release")
         require(bool(report.figures) != bool(report.gap), "it needs either figures or a reason")
@@ -150,8 +151,9 @@ def read_outcome(proof: OutcomeProof, federation_id: bytes | None = None) -> Out
             reports[name] = read_report(study, record)
         elif record.kind == Stop.__name__:
             require(name == proposed.proposer, "only its proposer can stop a study")
-            stop = decode_body(Stop, record)
-            require(stop.start == study.start.digest, f"the stop of {name} is not of this start of the study")
+            stop = study.decode_answer(Stop, record)
+            is_of_start = stop.start == study.start.digest or not has_field(stop, "start")
+            require(is_of_start, f"the stop of {name} is not of this start of the study")
             validate_text(f"the stop of {name}", stop.reason)
         else:
             require(record.kind == Status.__name__, "another record stands in the place of a status")

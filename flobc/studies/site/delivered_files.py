@@ -10,14 +10,13 @@ from flobc.analysis.site_table import SiteTable, read_site_table
 from flobc.chain.block_checks import require_blocks
 from flobc.chain.early_end import has_ended_early
 from flobc.chain.inventory import Inventory
+from flobc.chain.model_folder import CHAIN, MODEL
 from flobc.chain.readers.export import ExportReader
 from flobc.chain.verification import build_chain_inventory, require_chain_id, verify_chain
 from flobc.errors import DataError, IncompleteError
-from flobc.model_export.folder import CHAIN
 from flobc.model_export.proof import verify_model
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.genesis import get_chain_id
-from flobc.studies.site.directory import MODEL
 from flobc.study_proof.chain_study import build_annotations
 from flobc.study_proof.proof import StartedStudy
 from flobc.study_proof.records import Status

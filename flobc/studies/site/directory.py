@@ -16,7 +16,7 @@ import json
 import secrets
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -24,21 +24,23 @@ from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.key_files import create_private_file
 from flobc.adapters.filesystem.site_requests import PUBLIC, REQUESTS
 from flobc.adapters.filesystem.stores import get_model_name
-from flobc.errors import DataError, OldVersionError, UsageError
+from flobc.chain.model_folder import MODEL
+from flobc.errors import DataError, UsageError
 from flobc.learning.data.party_files import new_directory, require_new
 from flobc.ports.sites import QUEUES
 from flobc.protocol.identity import SEED_BYTES, Identity
 from flobc.protocol.versions import is_unknown, require_current_protocol
-from flobc.studies.rules.consent import SiteState, list_trainings
+from flobc.studies.rules.consent import Participation, SiteState
+from flobc.studies.rules.masked_sums import build_sum_terms
 from flobc.studies.rules.policy import SitePolicy, parse_policy
 from flobc.study_proof.documents import decode_document, encode_document, explaining, validate_names
 from flobc.study_proof.federation import Card, FederationFile, build_card, create_certificate, create_tls_key
+from flobc.study_proof.records import Proposal, decode_body
 
 POLICY = "site.yaml"
 SECRETS = "secrets.json"
 RESULTS = "results"
 """The public folder with the model and the chain of each finished study, by its name."""
-MODEL = "model"
 _PROPOSING_S = 3600
 """A vector is given before its proposal, which reaches the board within this time, or never."""
 _POLICY_HEAD = """\
@@ -111,18 +113,12 @@ class SiteDirectory:
         with explaining("The site cannot start", "restore the file from a backup (`flobc docs sites`)"):
             state = decode_document(SiteState, self._read(self._state), str(self._state))
 
-        # FLoBC 1.0.0 did not store which sites train in a study's sums.
-        if any(not item.sums.trainers for item in list_trainings(state) if item.proof is not None):
-            raise OldVersionError(
-                f"Nothing was changed, because {self._state} is from FLoBC 1.0.0 and lacks the account of masked sums. "
-                "Start the site once with FLoBC 2.0.0, which completes it (`flobc docs upgrades`)."
-            )
         for item in state.participations:
             if is_unknown(item.protocol):
                 require_current_protocol(
                     item.protocol, f"Nothing was changed, because the study {item.name} in {self._state}"
                 )
-        return state
+        return replace(state, participations=tuple(map(_add_sums, state.participations)))
 
     def load_state(self, key: bytes, federation: FederationFile) -> SiteState:
         """Return the stored state, or that of a new site.
@@ -276,3 +272,10 @@ def load_document[T](cls: type[T], path: Path) -> T:
     kind = "card" if cls is Card else "federation file"
     with explaining(f"{path.name} is no {kind}", "ask its author for a copy"):
         return decode_document(cls, data, path.name)
+
+
+def _add_sums(participation: Participation) -> Participation:
+    """Return a participation with the terms of its sums, which a state of format 1 lacks. Its proof has them."""
+    if participation.sums.trainers or participation.proof is None or not participation.updates:
+        return participation
+    return replace(participation, sums=build_sum_terms(decode_body(Proposal, participation.proof.proposal)))

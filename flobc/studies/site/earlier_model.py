@@ -8,15 +8,17 @@ from dataclasses import dataclass, fields, replace
 from pathlib import Path
 
 from flobc.chain.genesis_file import load_genesis_file
+from flobc.chain.model_folder import MANIFEST, VECTOR, is_model_folder
 from flobc.errors import UsageError
 from flobc.learning.data.table_encoding import FORMAT, TableEncoding, read_encoding
 from flobc.learning.data.task_uri import ENCODING, PREFIX, TaskUri, parse_data_name
+from flobc.learning.task_api.model_digest import compute_encoded_digest
 from flobc.learning.task_api.model_spec import is_same_model
 from flobc.model_export.export import export_folder
-from flobc.model_export.folder import MANIFEST, VECTOR, is_model_folder
 from flobc.model_export.proof import verify_model
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
+from flobc.protocol.versions import is_current_protocol
 from flobc.studies.site.directory import SiteDirectory
 from flobc.studies.site.overview import StudyView
 from flobc.studies.site.study_folder import StudyFolder
@@ -40,8 +42,9 @@ class Origin:
         encoding: How it reads a table, if it does.
         study: The study of this federation that trained it, if one did.
         trainers: The sites that trained in that study.
-        is_delivered: False if that study has not delivered this model, but only certified it. Sites then treat it like
-            one from outside the federation.
+        is_delivered: False if that study has not delivered this model, but only certified it, or if the study has an
+            earlier protocol version, whose reports the board does not read. Sites then treat the model like one from
+            outside the federation.
     """
 
     genesis: Genesis
@@ -71,15 +74,16 @@ def load_origin(folder: Path, federation_id: bytes) -> Origin:
     # Only an export with the task has the encoding, but a study's is also in its proposal.
     schema = b"" if study is None else study.proposed.proposal.schema
     encoding = manifest.get(ENCODING) or json.loads(schema or b"{}")
-    may_fit_record = (folder / VECTOR).stat().st_size < MAX_RECORD_BYTES
+    vector = (folder / VECTOR).read_bytes()
 
     return Origin(
         genesis=report.genesis,
-        digest=bytes.fromhex(manifest["model_digest"]),
-        vector=(folder / VECTOR).read_bytes() if may_fit_record else b"",
+        digest=compute_encoded_digest(memoryview(vector), report.genesis.model.chunk_size),  # an old chain's differs
+        vector=vector if len(vector) < MAX_RECORD_BYTES else b"",
         encoding=read_encoding(encoding, folder.name) if encoding.get("format") == FORMAT else None,
         study=None if study is None else study.proposed,
         trainers=() if study is None else study.trainers,
+        is_delivered=is_current_protocol(report.genesis.version),
     )
 
 

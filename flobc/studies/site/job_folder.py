@@ -19,10 +19,16 @@ from pydantic import BaseModel, ValidationError
 
 from flobc.adapters.filesystem.atomic_files import read_regular
 from flobc.adapters.filesystem.stores import get_model_name
+from flobc.chain.genesis_file import load_genesis_file
+from flobc.chain.model_folder import GENESIS, MANIFEST, VECTOR
 from flobc.errors import DataError
+from flobc.host.documents import read_document
+from flobc.learning.task_api.model_digest import compute_encoded_digest
 from flobc.learning.user_code.importing import REQUIREMENTS
-from flobc.model_export.folder import MANIFEST, VECTOR
+from flobc.old_formats.layouts import decode_stored_genesis
+from flobc.ports.stores import MAX_MODEL_BYTES
 from flobc.protocol.encoding import encode
+from flobc.protocol.versions import is_current_protocol
 from flobc.studies.rules.checks import Check, build_failure
 from flobc.studies.site.directory import name_given_vector
 from flobc.study_proof.proposals import SCHEMA
@@ -156,7 +162,16 @@ def _find_vector(digest: bytes, models: Iterable[Path]) -> Path | None:
             return path
 
         # A path without a readable manifest is skipped. The job checks the vector, and says what to do without one.
-        with suppress(OSError, ValueError, KeyError, TypeError):
-            if json.loads((path / MANIFEST).read_bytes())["model_digest"] == digest.hex():
+        with suppress(OSError, ValueError, KeyError, TypeError, DataError):
+            if _read_folder_digest(path) == digest:
                 return path / VECTOR
     return None
+
+
+def _read_folder_digest(folder: Path) -> bytes:
+    """Return the digest that an exported model has in a new chain. That in an old chain's manifest may differ."""
+    manifest = json.loads(read_document(folder / MANIFEST))
+    if is_current_protocol(load_genesis_file(folder / GENESIS, decode=decode_stored_genesis).version):
+        return bytes.fromhex(manifest["model_digest"])
+    vector = read_regular(folder / VECTOR, MAX_MODEL_BYTES) or b""
+    return compute_encoded_digest(memoryview(vector), manifest["chunk_size"])

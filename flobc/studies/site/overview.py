@@ -1,7 +1,7 @@
 """The file in which a site tells its commands, and ``flobc doctor``, what it knows. It holds no secret."""
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from math import isfinite
 from typing import Literal
 
@@ -28,6 +28,7 @@ from flobc.studies.rules.consent import (
 )
 from flobc.studies.rules.disclosure import release_figures
 from flobc.studies.rules.presence import MemberPresence
+from flobc.studies.rules.reports import Outcome
 from flobc.studies.site.study_folder import Progress
 from flobc.study_proof.federation import FederationFile, FederationVersion
 from flobc.study_proof.proof import read_proof
@@ -179,7 +180,7 @@ class Overview(_Model):
         has_board: Whether the site has read the board to its end.
         members: Who is online, by name.
         obstacle: Why the site can consent to nothing at present.
-        other_versions: The studies that this release cannot read.
+        other_versions: The studies of other protocol versions that ``studies`` lacks.
         ignored: How many records of the board had each defect.
         ignored_by: How many different ones of them each member has signed in this version, as far as they are counted.
         answers: For each queue's newest requests by name, why each was refused, or an empty text.
@@ -321,11 +322,29 @@ def describe_studies(site: Site, state: SiteState, board: Board, own: Iterable[P
     return [_describe_study(site, state, board, study) for study in studies.values()]
 
 
-def list_other_versions(state: SiteState, board: Board) -> tuple[OtherVersion, ...]:
-    """Return the studies that the site or the board knows, but this release cannot read (STUDY-16)."""
+def describe_old_study(site: Site, state: SiteState, board: Board, outcome: Outcome) -> StudyView:
+    """Return a view of a started study of an earlier protocol version, from the records that the site has kept.
+
+    The site reads no new records about it, so the study awaits nobody, and has ended here in any case (STUDY-16).
+    """
+    study = BoardStudy(outcome.study.proposed, statuses=outcome.statuses, started=outcome.study, stop=outcome.stop)
+    view = _describe_study(site, state, board, study)
+
+    changes: dict[str, object] = {
+        "model": outcome.reported_model,
+        "reported": tuple(sorted(outcome.reports)),
+        "ignored": tuple(map(str, outcome.ignored)),
+    }
+    if view.stage == "running":
+        changes |= {"stage": "stopped", "reason": f"this site no longer runs protocol version {view.protocol}"}
+    return view.model_copy(update=changes)
+
+
+def list_other_versions(state: SiteState, board: Board, shown: Container[bytes] = ()) -> tuple[OtherVersion, ...]:
+    """Return the studies of other protocol versions that the site or the board knows, except ``shown`` (STUDY-16)."""
     unreadable = (item for item in state.participations if not is_current_protocol(item.protocol))
     own = {item.study: OtherVersion(item.name, item.protocol) for item in unreadable}
-    return tuple({**own, **board.list_unanswerable()}.values())
+    return tuple(other for study, other in {**own, **board.list_unanswerable()}.items() if study not in shown)
 
 
 def _describe_study(site: Site, state: SiteState, board: Board, study: BoardStudy) -> StudyView:

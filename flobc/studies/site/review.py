@@ -34,6 +34,7 @@ from flobc.protocol.genesis import has_scores
 from flobc.protocol.params import PICO, ChainParams, set_known_to_differ
 from flobc.protocol.quorum import get_fault_tolerance
 from flobc.protocol.update_protection import ENCRYPTED, MASKED, get_protection
+from flobc.protocol.versions import is_current_protocol, name_source
 from flobc.studies.results.figures import SiteFigures
 from flobc.studies.rules.consent import MAX_MEASURED_MODELS, compute_trainer_budget
 from flobc.studies.rules.masked_sums import list_variations
@@ -123,7 +124,7 @@ def describe_review(review: Review) -> dict[str, Any]:
         "known_to_differ": list(proposal.known_to_differ),
         "advice": review.advice,
         "common_examples": _locate_common_examples(review),
-        "liar_tolerance": _describe_own_tolerance(review) if proposal.rounds else None,
+        "liar_tolerance": _describe_own_tolerance(review) if _trains_by_todays_rules(proposal) else None,
         "held_out": list(proposal.held_out),
         "task": genesis.task,
         "code": genesis.code.hex() or None,
@@ -145,6 +146,8 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
 
     reason = f", because {view.reason}" if view.reason else ""
     yield "stage", view.describe_stage() + reason
+    if not is_current_protocol(view.protocol):
+        yield "protocol", f"the old version {view.protocol}; only {name_source(view.protocol)} can run the study"
     if view.stage == "proposed":
         deadline = datetime.fromtimestamp(min(proposal.deadline_s, _LAST_DEADLINE_S), UTC)
         yield "answers until", f"{deadline:%Y-%m-%d %H:%M} UTC; no answer means no"
@@ -158,8 +161,9 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
     yield from show_design(proposal)
     if path := _locate_common_examples(review):
         yield "to see them", f"open {path} in the site's directory with numpy.load; they are the model's inputs"
-    if proposal.rounds:
+    if _trains_by_todays_rules(proposal):
         yield "a lying site", _describe_own_tolerance(review)
+    if proposal.rounds:
         yield from show_weights(review.study)
         yield "privacy", _show_privacy(review)
         yield from _show_readers(review)
@@ -171,8 +175,14 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
         yield "caution", sentence
     if review.advice:
         yield "advice to the proposer", review.advice
-    if proposal.rounds and (note := describe_site_scores(proposal.genesis.params, len(_list_validators(review)))):
+    note = describe_site_scores(proposal.genesis.params, len(_list_validators(review)))
+    if note and _trains_by_todays_rules(proposal):
         yield "note", note
+
+
+def _trains_by_todays_rules(proposal: Proposal) -> bool:
+    """Return whether a study trains, and this release can say what its rules protect."""
+    return bool(proposal.rounds) and is_current_protocol(proposal.genesis.version)
 
 
 def show_design(proposal: Proposal) -> Iterator[tuple[str, str]]:
@@ -197,6 +207,8 @@ def show_design(proposal: Proposal) -> Iterator[tuple[str, str]]:
         defaults = describe_params(ChainParams())
         params = describe_params(proposal.genesis.params)
         changed_params = {name: value for name, value in params.items() if value != defaults.get(name)}
+        if not _trains_by_todays_rules(proposal):  # its release had other defaults
+            changed_params = params
         yield "rules", f"FLoBC's own, with {_join(changed_params)}" if changed_params else "FLoBC's own"
     if proposal.common_examples:
         yield "common examples", _show_common_examples(proposal)

@@ -16,9 +16,9 @@ from typing import Any
 
 from flobc.analysis.problem_notices import list_site_warnings
 from flobc.analysis.site_table import describe_cells, list_cells
+from flobc.chain.model_folder import CHAIN
 from flobc.errors import NotFoundError
 from flobc.explorer.local_pages import Page
-from flobc.model_export.folder import CHAIN
 from flobc.ports.sites import SiteClient
 from flobc.studies.page.results_page import PAGE, render_results
 from flobc.studies.rules.reports import OutcomeProof, read_outcome

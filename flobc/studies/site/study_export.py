@@ -17,17 +17,17 @@ from pathlib import Path
 
 from flobc.chain.annotations import Annotations
 from flobc.chain.inventory import MISSING, Inventory, build_inventory, list_files, require_regular_files
+from flobc.chain.model_folder import CHAIN, FOLDS, MANIFEST, MODEL, REPORTS, RESULTS_MANIFEST
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.base import STUDY
 from flobc.errors import DataError, IncompleteError, UsageError, VerificationError, VersionError
+from flobc.host.documents import read_document
 from flobc.model_export.export import add_statuses
-from flobc.model_export.folder import CHAIN, FOLDS, MANIFEST, REPORTS, RESULTS_MANIFEST
 from flobc.protocol.versions import PAGE_FORMAT, describe_format, find_release, read_format
 from flobc.studies.page.results_page import FILES, PAGE, check_results, write_page
 from flobc.studies.results.results import Results
 from flobc.studies.rules.reports import Outcome, OutcomeProof, read_outcome
 from flobc.studies.site.delivered_files import verify_result
-from flobc.studies.site.directory import MODEL
 from flobc.studies.site.study_results import (
     Delivery,
     build_results,
@@ -107,7 +107,7 @@ def _read_manifest(folder: Path) -> tuple[int, str | None]:
     """Return the version of a folder's format, and its release."""
     path = folder / RESULTS_MANIFEST
     try:
-        data = json.loads(path.read_bytes()) if path.exists() else None
+        data = json.loads(read_document(path)) if path.exists() else None
     except (ValueError, RecursionError) as error:
         raise DataError(f"{RESULTS_MANIFEST} is damaged") from error
     return read_format(_FORMAT, data, str(path)), find_release(data)
@@ -175,7 +175,7 @@ def read_export_annotations(folder: Path, reader: ChainReader) -> Annotations:
 
 
 def _read_outcome(folder: Path, federation_id: bytes | None) -> Outcome:
-    proof = decode_document(StudyProof, (folder / STUDY).read_bytes(), STUDY)
+    proof = decode_document(StudyProof, read_document(folder / STUDY), STUDY)
     study = read_proof(proof, federation_id)
     records = tuple(record for cls in FOLDERS for record in load_records(cls, study, folder))
     return read_outcome(OutcomeProof(proof, records, ()), federation_id)
@@ -212,7 +212,7 @@ def _check_page(results: Results, folder: Path, oldest_signed_format: int) -> tu
         return [], unchecked_sentences
 
     proven_files = list(FILES)
-    manifest = (folder / RESULTS_MANIFEST).read_bytes()
+    manifest = read_document(folder / RESULTS_MANIFEST)
     if is_as_written(manifest, json.dumps(describe_format(_FORMAT)).encode()):
         proven_files.append(RESULTS_MANIFEST)
     return proven_files, []
@@ -227,7 +227,7 @@ def _verify_study(folder: Path, outcome: Outcome, oldest_signed_format: int) -> 
     results = build_results(delivery)
 
     proven_files, unchecked = _check_page(results, folder, oldest_signed_format)
-    proven_files += list_proven((folder / STUDY).read_bytes())
+    proven_files += list_proven(read_document(folder / STUDY))
     # ``_read_outcome`` has already verified each record file that is named after a member.
     proven_files += [
         get_record_path(record_type, card.name) for record_type in FOLDERS for card in study.proposed.version.cards

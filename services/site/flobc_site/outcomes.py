@@ -1,18 +1,22 @@
 """Keeps what the sites have signed about the end of each study, so that it outlasts the board."""
 
+import logging
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
-from flobc.errors import RemoteProtocolError
+from flobc.errors import FlobcError, RemoteProtocolError
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.identity import Identity
+from flobc.protocol.versions import is_readable
 from flobc.studies.rules.board import Board, BoardStudy
 from flobc.studies.rules.consent import Participation, SiteState
 from flobc.studies.rules.reports import Outcome, OutcomeProof, read_outcome
 from flobc.study_proof.proof import StudyProof, build_proof
-from flobc.study_proof.records import sign_record
+from flobc.study_proof.records import find_other_version, sign_record
+
+logger = logging.getLogger(__name__)
 
 
 class OutcomeFiles:
@@ -20,6 +24,7 @@ class OutcomeFiles:
 
     Attributes:
         outcomes: What the files say, by study.
+        old_outcomes: The same for studies of earlier protocol versions. Their files do not change any more.
     """
 
     def __init__(self, folder: Path, identity: Identity) -> None:
@@ -27,6 +32,7 @@ class OutcomeFiles:
         self._identity = identity
         self._sources: dict[bytes, tuple[BoardStudy | None, Participation | None]] = {}
         self.outcomes: Mapping[bytes, Outcome] = {}
+        self.old_outcomes = _read_old_outcomes(folder)
 
     def update(self, state: SiteState, board: Board) -> None:
         """Add the board's new records, and the site's own.
@@ -90,3 +96,19 @@ class OutcomeFiles:
         if merged != stored_proof:
             write_atomically(path, [encode(merged)])
         self.outcomes = {**self.outcomes, study_id: read_outcome(merged)}
+
+
+def _read_old_outcomes(folder: Path) -> dict[bytes, Outcome]:
+    """Return what the files of earlier protocol versions say, by study, the oldest proposal first."""
+    outcomes = []
+    for path in folder.glob("[!.]*"):
+        try:
+            proof = decode(OutcomeProof, path.read_bytes())
+            other = find_other_version(proof.study.proposal)
+            if other is not None and is_readable(other.version):
+                outcomes.append(read_outcome(proof))
+        except (FlobcError, OSError) as error:  # one damaged file must not stop the site
+            logger.warning("the study in %s is not shown. %s", path, error)
+
+    outcomes.sort(key=lambda outcome: outcome.study.proposed.proposal.deadline_s)
+    return {outcome.study.proposed.id: outcome for outcome in outcomes}

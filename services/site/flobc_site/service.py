@@ -73,6 +73,7 @@ from flobc.studies.site.overview import (
     StudyView,
     describe_changes,
     describe_datasets,
+    describe_old_study,
     describe_studies,
     list_other_versions,
     name_common_examples,
@@ -703,7 +704,7 @@ class SiteService:
             obstacle=find_obstacle(site, state, board_or_empty),
             datasets=describe_datasets(site, state),
             studies=tuple(studies),
-            other_versions=list_other_versions(state, board_or_empty),
+            other_versions=list_other_versions(state, board_or_empty, self._outcomes.old_outcomes),
             changes=describe_changes(board_or_empty),
             ignored={str(defect): count for defect, count in board_or_empty.ignored.items()},
             ignored_by={board_or_empty.get_name(key): len(items) for key, items in board_or_empty.refusals.items()},
@@ -720,7 +721,10 @@ class SiteService:
         """Return a view of each study, with the sites' reports and this site's result files."""
         pending = (item for item in self._state.participations if item.proof is None and item.end is None)
         consented = [self._load_proposal(item.study) for item in pending if is_current_protocol(item.protocol)]
-        views = describe_studies(site, self._state, board, consented)
+        old_views = (
+            describe_old_study(site, self._state, board, item) for item in self._outcomes.old_outcomes.values()
+        )
+        views = [*old_views, *describe_studies(site, self._state, board, consented)]
         return [self._add_result(self._add_outcome(view)) for view in views]
 
     def _add_waits(self, views: list[StudyView], site: Site, board: Board, now_s: int) -> Iterator[StudyView]:

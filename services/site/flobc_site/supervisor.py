@@ -29,8 +29,10 @@ from flobc.adapters.grpc import TlsSettings
 from flobc.analysis.absences import read_attendance
 from flobc.analysis.delivered_model import choose_height
 from flobc.analysis.problem_notices import NoticeWatch, list_sentences
+from flobc.chain.certified_models import read_model
 from flobc.chain.early_end import has_ended_early
 from flobc.chain.export import export_chain
+from flobc.chain.model_folder import CHAIN, MODEL
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.remote_ledgers import ASKING, watch_ledgers
 from flobc.chain.verification import verify_chain
@@ -42,8 +44,7 @@ from flobc.learning.task_api import common_examples
 from flobc.learning.task_api.calls import closing_task
 from flobc.learning.task_api.task import Vector
 from flobc.learning.user_code.task_names import is_script
-from flobc.model_export.export import export_folder, read_model
-from flobc.model_export.folder import CHAIN
+from flobc.model_export.export import export_folder
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.launcher import HOST, Launch, become, fork_services, stop_processes
 from flobc.ops.local.redis import start_redis
@@ -55,7 +56,6 @@ from flobc.runtime.service_logs import set_up_logging
 from flobc.runtime.settings import KafkaCommand, read_settings
 from flobc.studies.rules.checks import MAX_SENTENCE, SiteMeasurement
 from flobc.studies.rules.recomputing import is_recomputed
-from flobc.studies.site.directory import MODEL
 from flobc.studies.site.job_folder import MODELS
 from flobc.studies.site.study_folder import (
     KEPT_UPDATES,

@@ -112,7 +112,7 @@ def store_as(kind: str, folder: Path, change: Callable[[bytes], bytes]) -> Path:
 @pytest.mark.parametrize("kind", ["run", "export", "archive"])
 @pytest.mark.parametrize(
     ("version", "has_known_layout"),
-    [(3, True), (PROTOCOL_VERSION - 1, False), (PROTOCOL_VERSION + 1, False), (1000, True)],
+    [(3, True), (10, False), (PROTOCOL_VERSION + 1, False), (1000, True)],
 )
 def test_another_protocol_version_is_one_sentence(
     tmp_path: Path, kind: str, version: int, has_known_layout: bool
@@ -124,6 +124,13 @@ def test_another_protocol_version_is_one_sentence(
     assert raised.type is (OldVersionError if is_old else UnknownVersionError)
     assert f"has {'the old ' * is_old}protocol version {version}, which" in str(raised.value)
     assert str(raised.value).endswith(f"with protocol version {PROTOCOL_VERSION}).")
+
+
+@pytest.mark.parametrize("kind", ["run", "export", "archive"])
+def test_invalid_genesis_that_only_claims_a_readable_old_version(tmp_path: Path, kind: str) -> None:
+    path = store_as(kind, tmp_path, lambda _: (12).to_bytes(2) + b"other")
+    with pytest.raises(DataError, match="is damaged"):
+        flobc.verify(path)
 
 
 def test_ledgers_of_another_protocol_version_are_one_sentence(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,5 +1,6 @@
 """``flobc ops continue-chain``: the new genesis, and what the command refuses."""
 
+import hashlib
 from dataclasses import replace
 from pathlib import Path
 
@@ -8,12 +9,14 @@ import pytest
 from flobc.chain.genesis_file import load_genesis_file
 from flobc.chain.readers import open_chain
 from flobc.cli.main import main
+from flobc.protocol.blocks import compute_header_digest
+from flobc.protocol.encoding import tagged
 from flobc.protocol.genesis import get_chain_id
 from tests.support.small_chain import build_chain
 from tests.support.study_chain import export_study
 
 
-def test_the_new_chain_differs_only_in_its_first_model(tmp_path: Path) -> None:
+def test_the_new_chain_differs_only_in_its_first_model_and_commits_to_the_old_head(tmp_path: Path) -> None:
     build_chain(tmp_path / "old", rounds=2)
     for name in ("new", "again"):
         assert main(["ops", "continue-chain", str(tmp_path / "old"), "--out", str(tmp_path / name)]) == 0
@@ -21,7 +24,9 @@ def test_the_new_chain_differs_only_in_its_first_model(tmp_path: Path) -> None:
 
     old = open_chain(tmp_path / "old")
     genesis = load_genesis_file(tmp_path / "new" / "genesis")
-    assert genesis == replace(old.genesis, initial_model=old.require_block(2).header.model)
+    head = old.require_block(2).header
+    commitment = hashlib.sha256(tagged("Continuation", compute_header_digest(head))).digest()
+    assert genesis == replace(old.genesis, initial_model=head.model, salt=old.genesis.salt[:8] + commitment[8:])
     assert get_chain_id(load_genesis_file(tmp_path / "again" / "genesis")) == get_chain_id(genesis)
 
 

@@ -386,8 +386,11 @@ def test_studies_that_cannot_be_read_are_named_and_hide_nothing(flobc, tmp_path,
         assert (south.overview.problems, south.overview.ignored, south.overview.obstacle) == ((), {}, None)
         assert not (south.root / "studies" / "relapse").exists()
         words = f"the old protocol version {PROTOCOL_VERSION}, which"
-        assert flobc("study show --dir south").count(words) == 2
-        assert words in flobc("study show relapse --dir south", code=5)
+        listed = flobc("study show --dir south")
+        assert listed.count(words) == 1, "only the proposal that had not started"
+        assert re.search("relapse +north +patients +stopped", listed)
+        assert words in flobc("study show waiting --dir south", code=5)
+        assert "because this site no longer runs protocol version" in flobc("study show relapse --dir south")
 
 
 def test_a_series_is_reviewed_approved_and_stopped_as_one(flobc, sites):

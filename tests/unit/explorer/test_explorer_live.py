@@ -194,7 +194,10 @@ def test_a_ledger_without_states_costs_the_trust_only() -> None:
     viewer = Viewer(simulation)
     try:
         viewer.wait_for_height(2)
-        assert "No state is known yet." in viewer.get("/trainers").text
+        assert "All trainers with an update." in viewer.get("/trainers").text
+        rows = viewer.explorer.queries.list_trainers().rows
+        assert {row["share"] for row in rows} == {None}
+        assert sum(row["accepted"] for row in rows) == sum(len(block.accepted) for block in simulation.chain.blocks)
         assert viewer.explorer.queries.read_totals().broken == 0
         viewer.get(f"/trainers/{simulation.chain.blocks[0].accepted[0].trainer.hex()}")
     finally:

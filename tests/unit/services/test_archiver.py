@@ -13,10 +13,10 @@ from flobc.analysis.contribution_statement import read_statement
 from flobc.chain.archive import archive_chain, list_parts
 from flobc.chain.archived_chain import join_archive, open_archive
 from flobc.chain.best_model import find_best
+from flobc.chain.certified_models import read_model
 from flobc.chain.readers import ChainReader
 from flobc.chain.verification import verify_chain
 from flobc.chain.verify_segments import verify_segments
-from flobc.model_export.export import read_model
 from flobc.protocol import best_model
 from flobc.protocol.blocks import Header
 from flobc_ledger.pruning import Pruner

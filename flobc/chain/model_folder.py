@@ -9,6 +9,8 @@ BLOCKS = "flobc.blocks"
 CARD = "README.md"
 GENESIS = "genesis"
 CHAIN = "chain.flobc.zip"
+TENSOR_SUFFIX = ".safetensors"
+MODEL = "model"
 REPORTS = "reports"
 FOLDS = "studies"
 PAGE = "results.html"
@@ -18,6 +20,11 @@ RESULTS_MANIFEST = "flobc-results.json"
 def is_model_folder(path: Path) -> bool:
     """Return whether a folder has any file of a model's proof. No further file makes it another kind (CHAIN-41)."""
     return any((path / name).exists() for name in (MANIFEST, VECTOR, BLOCKS))
+
+
+def is_exported_model(path: Path) -> bool:
+    """Return whether a path is what ``flobc model export`` writes, and not a chain."""
+    return path.suffix == TENSOR_SUFFIX or is_model_folder(path)
 
 
 def is_study_folder(path: Path) -> bool:
