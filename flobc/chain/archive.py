@@ -102,6 +102,24 @@ def _open_part(store: ObjectStore, name: str) -> ExportReader:
     return reader
 
 
+def find_tip(store: ObjectStore, first: int | None = None) -> Segment | None:
+    """Return the part at which an archive is continued, or None if it is empty.
+
+    This is the part with the newest block. But if parts were lost, and a source still has their blocks because its
+    oldest one is ``first``, it is the part before the gap.
+
+    Raises:
+        UsageError: The store cannot be listed.
+    """
+    tip = None
+    for part in sorted(list_parts(store), key=lambda part: part.first):
+        if tip is not None and first is not None and first <= tip.height + 1 < part.first:
+            break
+        if tip is None or part.height > tip.height:
+            tip = part
+    return tip
+
+
 def list_other_files(store: ObjectStore) -> tuple[str, ...]:
     """Return the paths of the files in an object store that are not parts.
 
@@ -154,7 +172,7 @@ def archive_chain(
         DataError: The source is damaged, or lacks a part of the log.
         TransientError: A server is unreachable.
     """
-    newest_part = max(list_parts(store), key=lambda segment: segment.height, default=None)
+    newest_part = find_tip(store, source.first)
     with ExitStack() as stack:
         tip = _ArchiveTip(height=0, checkpoint=None)
         is_late = False

@@ -6,7 +6,6 @@ reading is in a new part by then. Nothing is trusted here: callers check what th
 """
 
 import itertools
-import logging
 import threading
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
@@ -18,26 +17,27 @@ from typing import TYPE_CHECKING
 from flobc.chain.archive import list_parts
 from flobc.chain.readers import ChainReader, SeenBlock
 from flobc.chain.readers.export import get_model_entry
+from flobc.chain.verification import describe_span
 from flobc.chain.verify_segments import Segment
-from flobc.errors import DataError, FlobcError, TransientError, UsageError
+from flobc.errors import DataError, FlobcError, TransientError, UsageError, VerificationError
 from flobc.ports.object_store import ObjectStore
 from flobc.ports.stores import Payload
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.roles.log_checkpoint import Checkpoint
+from flobc.text.warning_once import warn_once
 
 if TYPE_CHECKING:
     from flobc.learning.task_api.task import Vector
 
 _MODELS = get_model_entry(b"").partition("/")[0] + "/"
 
-logger = logging.getLogger(__name__)
-
 
 def join_archive(rest: ChainReader, store: ObjectStore | None = None) -> ChainReader:
     """Return a reader of the chain with its archived blocks, which closes ``rest``; or ``rest`` if it has no archive.
 
-    An archive that cannot be read causes a warning, so that the newest blocks can still be looked at.
+    An archive that cannot be read or has a gap causes a warning, so that the newest blocks can still be looked at. It
+    fails their verification, by ``archive_fault``.
 
     Args:
         rest: The chain's newest blocks.
@@ -49,11 +49,26 @@ def join_archive(rest: ChainReader, store: ObjectStore | None = None) -> ChainRe
 
     try:
         archive = _Archive(found_store)
-        if archive.parts and (archive.height + 1 >= rest.first or rest.block(archive.height + 1) is not None):
+        if not archive.parts:
+            return rest
+        if archive.height + 1 >= rest.first or rest.block(archive.height + 1) is not None:
             return ArchivedChain(rest, archive, store)
+        _leave_out(rest, _report_gap(found_store, range(archive.height + 1, rest.first)))
     except FlobcError as error:
-        logger.warning("The archived blocks of %s are left out: %s", rest.name, error)
+        _leave_out(rest, error)
     return rest
+
+
+def _leave_out(reader: ChainReader, fault: FlobcError) -> None:
+    warn_once(f"Archived blocks of {reader.name} are left out: {fault}")
+    if reader.first > 1:
+        reader.archive_fault = fault
+
+
+def _report_gap(store: ObjectStore, heights: range) -> VerificationError:
+    return VerificationError(
+        heights[0], "CHAIN-8", f"{store.name} lacks {describe_span(heights)}; add the missing part of the archive"
+    )
 
 
 def open_archive(store: ObjectStore) -> ChainReader:
@@ -71,23 +86,25 @@ def open_archive(store: ObjectStore) -> ChainReader:
     return chain
 
 
-def list_consecutive_parts(store: ObjectStore) -> list[Segment]:
-    """Return the parts after an archive's last gap, oldest first, without those that add no block."""
+def _split_at_last_gap(store: ObjectStore) -> tuple[range, list[Segment]]:
+    """Return an archive's last gap, and the parts after it, oldest first, without those that add no block."""
+    gap = range(0)
     parts: list[Segment] = []
     for part in sorted(list_parts(store), key=lambda part: (part.first, -part.height)):
         if parts and part.first > parts[-1].height + 1:
+            gap = range(parts[-1].height + 1, part.first)
             parts.clear()
         if not parts or part.height > parts[-1].height:
             parts.append(part)
-    return parts
+    return gap, parts
 
 
 class _Archive:
     """The consecutive parts of an archive. One is open at a time, because blocks are mostly read in order."""
 
     def __init__(self, store: ObjectStore) -> None:
-        self._store = store
-        self.parts = list_consecutive_parts(store)
+        self.store = store
+        self.gap, self.parts = _split_at_last_gap(store)
         self._lock = threading.Lock()
         self._open: tuple[Segment, ChainReader] | None = None
 
@@ -97,7 +114,8 @@ class _Archive:
 
     def refresh(self) -> None:
         """Add the parts that were written since."""
-        self.parts += [part for part in list_consecutive_parts(self._store) if part.height > self.height]
+        _, parts = _split_at_last_gap(self.store)
+        self.parts += [part for part in parts if part.height > self.height]
 
     def read[T](self, height: int, read: Callable[[ChainReader], T]) -> T | None:
         """Return what ``read`` finds in the part with this block, or None if no part has the block."""
@@ -159,6 +177,8 @@ class ArchivedChain(ChainReader):
         self._store = store
         self._oldest_log_id = _get_log_id(oldest)
         self._last_read_height = 0
+        if archive.gap and archive.gap != oldest.lost:
+            _leave_out(self, _report_gap(archive.store, archive.gap))
 
     def block(self, height: int) -> Block | None:
         """Return the block at this height, or None."""

@@ -12,6 +12,7 @@ from flobc.adapters.filesystem.object_store import FolderStore
 from flobc.chain.archive import BUCKET, is_archive, list_other_files, list_parts, open_object_store
 from flobc.chain.archived_chain import join_archive, open_archive
 from flobc.chain.local_system_directory import ARCHIVE, is_system_directory
+from flobc.chain.model_folder import TENSOR_SUFFIX, is_model_folder
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.readers.decryption_keys import attach_decryption_keys
 from flobc.chain.verify_segments import Segment
@@ -53,6 +54,10 @@ def open_location(location: str, find_tls: FindTls) -> ChainReader:
         return open_archive(_open_store(location))
 
     path = expand_path(location)
+    if path.suffix == TENSOR_SUFFIX:
+        raise UsageError(f"{path} has a model's tensors, but no chain and no proof; name a chain or a model's folder.")
+    if is_model_folder(path):
+        raise UsageError(f"{path} is an exported model, not a chain; see what it proves with: flobc verify {path}")
     if path.is_dir() and any(path.glob("*.flobc.zip")):
         raise UsageError(f"{path} is a folder with exports; name one of the files in it.")
     reader = open_chain(path)

@@ -3,8 +3,11 @@
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
+from flobc.chain.first_model import starts_from_model
 from flobc.learning.privacy.accountant import get_epsilon
 from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.versions import is_current_protocol
 
 if TYPE_CHECKING:
     from flobc.chain.readers import ChainReader
@@ -46,6 +49,16 @@ def read_spending(reader: ChainReader) -> dict[bytes, float]:
             break
 
     return {key: get_epsilon(privacy, updates) or 0.0 for key, updates in update_counts.items()}
+
+
+def describe_uncounted(genesis: Genesis) -> str:
+    """Return the clause that follows each statement of a chain's epsilon: what that figure leaves out, if anything."""
+    uncounted = []
+    if starts_from_model(genesis):
+        uncounted.append("the training of the earlier model with which this chain began")
+    if not is_current_protocol(genesis.version):
+        uncounted.append("updates that are in no block")
+    return f"; this does not count {', or '.join(uncounted)}" if uncounted else ""
 
 
 def describe_spending(spent: Mapping[bytes, float]) -> dict[str, object]:

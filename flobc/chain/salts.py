@@ -40,6 +40,8 @@ def compute_start_salt(salt: bytes, head: bytes) -> bytes:
 
 def compute_continuation_salt(salt: bytes, head: bytes) -> bytes:
     """Return the salt of a chain that continues one with this salt and this newest header, with the same keys."""
+    if has_earlier_model(salt):  # what that model has seen is still in this one
+        return compute_start_salt(salt, head)
     if has_seeded_keys(salt) or has_seeded_noise(salt):
         return salt[:_MARK_BYTES] + _commit(head)[_MARK_BYTES:]
     return _commit(head)

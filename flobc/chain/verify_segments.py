@@ -174,6 +174,8 @@ class _JoinedSegments:
         return True
 
     def _begin(self, reader: ChainReader) -> None:
+        if reader.archive_fault is not None:
+            raise reader.archive_fault
         self._first_height = reader.first
         is_lost = reader.lost == range(1, reader.first)  # an unsigned manifest could name fewer blocks
         self._warnings += _describe_lost(reader) if is_lost else describe_beginning(reader)

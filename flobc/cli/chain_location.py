@@ -13,6 +13,7 @@ import click
 from flobc.chain.annotations import Annotations
 from flobc.chain.archived_chain import join_archive
 from flobc.chain.genesis_file import load_genesis_file
+from flobc.chain.local_system_directory import is_served, is_system_directory
 from flobc.chain.locations import open_location, parse_ledgers
 from flobc.chain.model_folder import CHAIN, FOLDS, is_study_folder
 from flobc.chain.readers import ChainReader, open_chain
@@ -243,7 +244,8 @@ class ChainLocation:
         """
         tls = self.read_tls()
         if self.path is not None:
-            return open_chain(self._find_study_chain() or self.path, watching=True)
+            is_running = is_system_directory(self.path) and is_served(self.path)
+            return open_chain(self.path, watching=True) if is_running else self.open()
         from flobc.chain.readers.remote_ledgers import watch_ledgers  # noqa: PLC0415
 
         return watch_ledgers(self.addresses, tls, genesis)

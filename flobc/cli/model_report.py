@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from flobc.analysis.problem_notices import describe_site_table, list_site_warnings
 from flobc.analysis.site_table import SiteTable, describe_cells, list_cells
+from flobc.chain.privacy_spent import describe_uncounted
 from flobc.chain.trainer_rounds import describe_trainer_rounds, list_trainer_rounds
 from flobc.chain.update_readers import describe_readers
 from flobc.chain.verification import describe_span
@@ -175,7 +176,8 @@ def _show_privacy(report: ModelReport) -> str:
         return "no differential privacy, so the model may reveal training examples"
     if epsilon is None:
         return "differential privacy, but the folder lacks the blocks that say how much was spent"
-    return f"each trainer spent at most epsilon {epsilon:.4g} at delta {privacy.delta / PICO:g} on this model"
+    spent = f"each trainer spent at most epsilon {epsilon:.4g} at delta {privacy.delta / PICO:g} on this model"
+    return spent + describe_uncounted(report.genesis)
 
 
 def _join(names: Sequence[str]) -> str:

@@ -19,7 +19,7 @@ from flobc.analysis.site_table import describe_cells, list_cells
 from flobc.analysis.site_tests import build_site_tests, save_site_tests
 from flobc.chain.annotations import Annotations
 from flobc.chain.best_model import describe_best
-from flobc.chain.privacy_spent import compute_spending, describe_spending
+from flobc.chain.privacy_spent import compute_spending, describe_spending, describe_uncounted
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import (
     SCENARIO,
@@ -403,7 +403,8 @@ def describe_privacy(result: RunResult, summary: Mapping[str, object]) -> str:
         return f"{readers}; the noise follows from the seed, so epsilon {summary['epsilon']:.4g} protects no data"
     if "epsilon" not in summary:
         return f"{readers}; no differential privacy"
-    return f"{readers}; each trainer spent at most epsilon {summary['epsilon']:.4g}"
+    uncounted = describe_uncounted(result.prepared.genesis)
+    return f"{readers}; each trainer spent at most epsilon {summary['epsilon']:.4g}{uncounted}"
 
 
 def build_plan(

@@ -11,7 +11,8 @@ from flobc.analysis.contribution_statement import build_card_section
 from flobc.analysis.problem_notices import list_site_warnings
 from flobc.analysis.site_table import describe_cells, list_cells, read_site_table
 from flobc.chain.annotations import Annotations, SiteNodes, StudySummary
-from flobc.chain.privacy_spent import read_spending
+from flobc.chain.first_model import starts_from_model
+from flobc.chain.privacy_spent import describe_uncounted, read_spending
 from flobc.chain.readers import ChainReader
 from flobc.chain.summary import read_header_metrics
 from flobc.chain.trainer_rounds import describe_others
@@ -19,7 +20,6 @@ from flobc.chain.update_readers import describe_readers
 from flobc.config.run_parameters import describe_site_scores
 from flobc.errors import FlobcError, OldVersionError
 from flobc.learning.data.task_uri import has_time
-from flobc.preparation.earlier_model import starts_from_model
 from flobc.preparation.resolve import describe_params
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import PICO
@@ -278,5 +278,6 @@ def _describe_privacy(reader: ChainReader) -> str:
         return f"{opening} The chain has no differential privacy, so the model may reveal training examples."
     return (
         f"{opening} Up to block {reader.height}, each trainer spent at most epsilon {max(spent.values()):.4g} at "
-        f"delta {reader.genesis.params.privacy.delta / PICO:g} for each of its training examples."
+        f"delta {reader.genesis.params.privacy.delta / PICO:g} for each of its training examples"
+        f"{describe_uncounted(reader.genesis)}."
     )

@@ -20,9 +20,8 @@ from flobc.chain.model_folder import GENESIS, MODEL, TENSOR_SUFFIX, is_model_fol
 from flobc.chain.model_manifest import certify_headers, read_manifest, read_vector
 from flobc.chain.readers import ChainReader
 from flobc.chain.run_directory import require_usable
-from flobc.chain.salts import has_earlier_model
 from flobc.errors import DataError, UsageError
-from flobc.learning.data.task_uri import ENCODING, PREFIX, parse_data_name
+from flobc.learning.data.task_uri import ENCODING
 from flobc.learning.task_api.model_spec import list_without_constants
 from flobc.learning.task_api.task import Vector
 from flobc.old_formats.layouts import decode_stored_genesis
@@ -57,17 +56,6 @@ class EarlierModel:
     tensors: Mapping[str, Any]
     head: bytes
     chain: EarlierChain | None = None
-
-
-def starts_from_model(genesis: Genesis) -> bool:
-    """Return whether a chain began with an earlier model, which may have seen its test set."""
-    return has_earlier_model(genesis.salt) or bool(find_task_export(genesis.task))
-
-
-def find_task_export(task: str) -> str:
-    """Return the exported model that a no-code task names as its start, or an empty text."""
-    kind, _, options = task.partition(":")
-    return parse_data_name(options).start_from if kind == PREFIX else ""
 
 
 def read_earlier_model(path: Path) -> EarlierModel:

@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
+from flobc.chain.first_model import find_task_export
+from flobc.chain.run_directory import is_run_directory
 from flobc.chain.salts import compute_start_salt
 from flobc.chain.seeded_keys import SEEDED_SALT, derive_identity
 from flobc.config.process_names import name_by_number
@@ -51,7 +53,6 @@ from flobc.ports.stores import MAX_MODEL_BYTES
 from flobc.preparation.data_shards import Shards, build_shards, find_common_examples, find_source, get_groups
 from flobc.preparation.earlier_model import (
     EarlierChain,
-    find_task_export,
     fit_earlier_model,
     read_earlier_model,
     read_file_head,
@@ -359,18 +360,26 @@ def _choose_first_model(settings: ResolvedSettings, task: Task, spec: ModelSpec)
 
 def _warn_of_start(chain: EarlierChain, settings: ResolvedSettings) -> None:
     """Say which model a new chain begins with, and which rules differ from those of that model's chain."""
-    old_params = describe_params(chain.params)
+    old_members = {"trainers": len(chain.genesis.trainers), "validators": len(chain.genesis.validators)}
+    old_values = {**old_members, **describe_params(chain.params)}
+    values = {"trainers": settings.trainers, "validators": settings.validators, **describe_params(settings.params)}
     changes = [
-        f"{name} {value} instead of {old_params[name]}"
-        for name, value in describe_params(settings.params).items()
-        if old_params.get(name, value) != value
+        f"{name} {value} instead of {old_values[name]}"
+        for name, value in values.items()
+        if old_values.get(name, value) != value
     ]
+
+    notes = ["If that model was trained on examples of this test set, test results are too good."]
+    if settings.start_from is not None and not is_run_directory(settings.start_from):
+        notes.append("Its seed and partition are known only to its run's directory; give them again if they matter.")
+    if settings.params.privacy.noise:
+        notes.append("This chain's epsilon does not count that model's training.")
     logger.warning(
-        "This new chain begins with model %d of chain %s%s. Test examples on which it has trained flatter it%s.",
+        "This new chain begins with model %d of chain %s%s. %s",
         chain.height,
         get_chain_id(chain.genesis).hex()[:12],
         f", and has {', '.join(changes)}" if changes else "",
-        ", and its epsilon adds to this chain's" if chain.params.privacy.noise else "",
+        " ".join(notes),
     )
 
 

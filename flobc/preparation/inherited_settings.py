@@ -1,5 +1,6 @@
 """The settings that a new chain takes over from the one whose model it starts from."""
 
+import re
 from pathlib import Path
 from typing import Any
 
@@ -16,9 +17,9 @@ _TRAINING_LENGTHS = {"epochs", "steps"}
 
 
 def list_inherited(user_values: Given, purpose: Purpose, given_source: str) -> dict[str, Any]:
-    """Return the earlier chain's task and all that its user chose, unless ``user_values`` name another task.
+    """Return the earlier chain's task and all that its user chose. Another task gets only the seed and the masks.
 
-    The seed is among these, so the data is divided as before. Only the directory of a run or a system has its settings.
+    With that seed, the data is divided as before. Only the directory of a run or a system has its settings.
 
     Args:
         user_values: The values that the user gave for the new chain. ``start_from`` is among them.
@@ -33,23 +34,35 @@ def list_inherited(user_values: Given, purpose: Purpose, given_source: str) -> d
     chain = read_earlier_model(path).chain
     if chain is None and named_task is None:
         raise ParameterError("start_from", f"{path} does not say how to train it; give --task or --data.")
-    if chain is None or named_task not in (None, chain.genesis.task):
+    if chain is None:
         return {}
 
-    require_named_task(chain.genesis, path, named_task)
+    if named_task is None:
+        require_named_task(chain.genesis, path, None)
     if chain.params.privacy.noise and user_values.keys().isdisjoint(("dp_epsilon", "dp_noise_multiplier")):
         raise ParameterError(
             "dp_epsilon",
             f"The model in {path} was trained with differential privacy, and a new chain spends a new budget on top "
-            "of that one; give it with --dp-epsilon.",
+            "of that one; give it with --dp-epsilon, or train without noise with --dp-noise-multiplier 0.",
         )
 
     values = {"task": chain.genesis.task} | _list_chosen(path, chain, given_source)
+    if named_task is not None and _get_source(named_task) != _get_source(chain.genesis.task):
+        values = {name: value for name, value in values.items() if name == "seed"}
     if chain.params.secure_aggregation:
         values["secure_aggregation"] = True
     if _TRAINING_LENGTHS & user_values.keys():  # they exclude each other
         values = {name: value for name, value in values.items() if name not in _TRAINING_LENGTHS}
     return {name: value for name, value in values.items() if not PARAMETERS[name].explain_refusal(purpose)}
+
+
+def _get_source(task: str) -> str:
+    """Return a task's file, module or name without its folder, object and options, which users spell differently.
+
+    >>> [_get_source(task) for task in ("old/line.py", "line.py:task", "synthetic:parameters=9", "data:a.csv?label=y")]
+    ['line.py', 'line.py', 'synthetic', 'data:a.csv']
+    """
+    return Path(re.sub(r"\?.*|:\w+(=.*)?$", "", task)).name
 
 
 def _list_chosen(path: Path, chain: EarlierChain, given_source: str) -> dict[str, Any]:

@@ -58,7 +58,10 @@ class Rest:
     def on_presence(self, state: ChainState, presence: Presence) -> None:
         """Wake up if a trainer leaves or returns. Only a working validator would write that to the log."""
         is_new = self._height is not None and presence.chain == state.chain and is_applicable(state, presence)
-        if is_new and verify_message(presence):
+        if not is_new or not verify_message(presence):
+            return
+        # A slow trainer answers after every deadline, and would never let the chain rest.
+        if presence.status.has_left or state.core.trainers[presence.trainer].status.is_absent:
             self._wake(state)
 
     def is_resting(self, state: ChainState, *, has_converged: bool) -> bool:

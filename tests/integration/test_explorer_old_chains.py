@@ -6,18 +6,18 @@ import httpx
 import pytest
 from playwright.sync_api import expect
 
+from flobc.chain.locations import open_location
 from flobc.chain.offchain_metadata import find_annotations
-from flobc.chain.readers import open_chain
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
-from tests.releases.samples import OLD, read_answer, unpack_sample
+from tests.releases.samples import ALL, OLD, read_answer, unpack_sample
 from tests.support.browser import open_browser, open_page
 from tests.support.waiting import wait_until
 
 
 @contextmanager
 def serving(root):
-    explorer = Explorer(open_chain(root), True, annotations=find_annotations(root))
+    explorer = Explorer(open_location(str(root), lambda: None), True, annotations=find_annotations(root))
     server = WebServer(explorer)
     try:
         address = server.start("127.0.0.1:0")
@@ -43,6 +43,15 @@ def test_every_page_shows_the_chain_and_says_what_it_lacks(release, chain, tmp_p
     assert f"{first['contribution']:.4g}" in pages["/contribution"]
     assert all(f'href="/trainers/{row["key"]}"' in pages["/trainers"] for row in statement["contributions"])
     assert "trainer-1" in pages["/trainers"]
+
+
+@pytest.mark.parametrize("release", ALL)
+def test_an_archive_is_shown_as_one_chain(release, tmp_path):
+    stored = unpack_sample(release, tmp_path)
+    with serving(stored / "archive") as (address, _), httpx.Client(base_url=address) as client:
+        pages = [client.get(path).raise_for_status().text for path in ("/", "/blocks/1", "/blocks/4", "/trainers")]
+    assert not [text for text in pages if "BROKEN" in text]
+    assert read_answer(stored, "verify run")[0]["head"] in pages[2]
 
 
 @pytest.mark.slow

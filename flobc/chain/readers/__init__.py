@@ -14,7 +14,6 @@ from flobc.chain.local_system_directory import is_served, is_system_directory, l
 from flobc.chain.readers.base import ChainReader, SeenBlock
 from flobc.chain.readers.directory import DirectoryReader
 from flobc.chain.readers.export import ExportReader
-from flobc.chain.run_directory import load_genesis
 from flobc.errors import DataError
 
 __all__ = ["ChainReader", "SeenBlock", "open_chain"]
@@ -55,9 +54,9 @@ def open_chain(path: Path, *, watching: bool = False) -> ChainReader:
 
 def _open_system(root: Path, *, watching: bool) -> ChainReader:
     # These load the clients of every server, which runs and exports do not need.
-    from flobc.chain.readers.remote_ledgers import watch_ledgers  # noqa: PLC0415
+    from flobc.chain.readers.remote_ledgers import load_served_genesis, watch_ledgers  # noqa: PLC0415
     from flobc.chain.readers.stopped_system import open_system  # noqa: PLC0415
 
     if watching and is_served(root):
-        return watch_ledgers(load_plan(root).ledgers, None, load_genesis(root))
+        return watch_ledgers(load_plan(root).ledgers, None, load_served_genesis(root))
     return open_system(root)

@@ -11,7 +11,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from flobc.adapters.filesystem.stores import encode_model
-from flobc.errors import DataError, RemoteProtocolError
+from flobc.errors import DataError, FlobcError, RemoteProtocolError
 from flobc.ports.object_store import ObjectStore
 from flobc.ports.stores import Payload
 from flobc.protocol.best_model import BestModel
@@ -78,6 +78,7 @@ class ChainReader(ABC):
         secrets: secrets of encrypted updates, by update id, that the owner of a key has passed on.
         end: in a part of an archive, the checkpoint of the newest block, at which the next part begins.
         lost: in a part of an archive, the heights before it that were deleted before anything archived them.
+        archive_fault: why archived blocks before the first one are left out, if they should be there.
         torn_bytes: the size of an incomplete record at the log's end. Known after ``records`` was read to the end.
     """
 
@@ -100,6 +101,7 @@ class ChainReader(ABC):
         self.secrets: Mapping[bytes, bytes] = {}
         self.end: Checkpoint | None = None
         self.lost = range(0)
+        self.archive_fault: FlobcError | None = None
         self.torn_bytes = 0
         self._closed = threading.Event()
 

@@ -12,8 +12,8 @@ from flobc.adapters.kafka import KafkaSettings, KafkaTopic
 from flobc.chain.local_system_directory import find_model, find_payload, load_plan, load_validator_keys, open_secrets
 from flobc.chain.readers.base import ChainReader, SeenBlock
 from flobc.chain.readers.kafka_log_and_payloads import TopicPayloads, read_topic
-from flobc.chain.run_directory import load_genesis, require_usable
-from flobc.errors import DataError, TransientError, UsageError
+from flobc.chain.run_directory import load_stored_genesis, require_usable
+from flobc.errors import DataError, OldVersionError, TransientError, UsageError
 from flobc.learning.task_api.task import Vector
 from flobc.ports.ledger_client import LedgerPeer, find_reconfiguration
 from flobc.ports.object_store import ObjectStore
@@ -24,6 +24,7 @@ from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import Block, CertifiedHeader
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
+from flobc.protocol.versions import describe_protocol, is_current_protocol
 
 BLOCKS_AHEAD = 8
 """How many blocks are requested in parallel when blocks are read in order. This hides the network's latency."""
@@ -470,9 +471,10 @@ class SystemReader(RemoteReader):
     """
 
     def __init__(self, root: Path) -> None:
+        genesis = load_served_genesis(root)
         plan = load_plan(root)
         kafka = KafkaSettings(plan.kafka, "reader")
-        super().__init__(plan.ledgers, None, kafka, load_genesis(root))
+        super().__init__(plan.ledgers, None, kafka, genesis)
         self.name = str(root)
         self._root = root
 
@@ -490,3 +492,18 @@ class SystemReader(RemoteReader):
         """Return a model of shape (D,) from the ledgers or from a validator's directory, or None."""
         model = super().model(digest)
         return find_model(self._root, self.genesis, digest) if model is None else model
+
+
+def load_served_genesis(root: Path) -> Genesis:
+    """Return the genesis of a running system.
+
+    Raises:
+        OldVersionError: An earlier release runs the system, so its ledgers cannot be read.
+    """
+    genesis = load_stored_genesis(root)
+    if not is_current_protocol(genesis.version):
+        raise OldVersionError(
+            f"The running system in {root} has {describe_protocol(genesis.version)}. This release reads it once it "
+            f"is stopped, with: flobc down --dir {root}"
+        )
+    return genesis

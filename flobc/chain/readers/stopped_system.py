@@ -48,7 +48,7 @@ from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
-from flobc.protocol.versions import is_current_protocol
+from flobc.protocol.versions import is_current_protocol, name_source
 from flobc.text.warning_once import warn_once
 
 
@@ -125,11 +125,12 @@ class OfflineReader(ChainReader):
 
     def _begin_after_archive(self) -> None:
         """Without Redis's blocks, begin at the archive's end, after which ledgers delete nothing from the log."""
-        parts = [name for name in FolderStore(self._root / ARCHIVE).list_names() if PART_NAME.fullmatch(name)]
+        names = FolderStore(self._root / ARCHIVE).list_names()
+        parts = {int(match[2]): name for name in names if (match := PART_NAME.fullmatch(name))}
         if not parts or self._log is None:
             return
 
-        with closing(ExportReader(self._root / ARCHIVE / parts[-1])) as part:
+        with closing(ExportReader(self._root / ARCHIVE / parts[max(parts)])) as part:
             end = part.end
         if end is not None and end.log_id == self._log.topic_id and end.offset >= self._log.starts()[0]:
             self._redis = None
@@ -172,10 +173,14 @@ class OfflineReader(ChainReader):
 
     def _warn_if_behind(self, sealed_height: int) -> None:
         if self.height < sealed_height:
+            remedy = (
+                "Kafka's files lack the records of the rest."
+                if self._has_rules
+                else f"Only {name_source(self.genesis.version)} can compute the rest, from Kafka's files."
+            )
             warn_once(
                 f"The chain in {self.name} is shown only up to block {self.height}, where Redis's files end, but a "
-                f"validator has already sealed block {sealed_height}. Only the release that made the system can "
-                "compute the rest, from Kafka's files."
+                f"validator has already sealed block {sealed_height}. {remedy}"
             )
 
     def _decode[T](self, kind: type[T], data: bytes, what: str) -> T:

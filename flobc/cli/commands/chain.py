@@ -99,6 +99,9 @@ def blocks(
     reader = location.open_for_command()
     if single_height is not None:
         first = last = require_height(single_height, "--height", reader.height)
+    if first is None and reader.first > 1 and (last is None or last >= reader.first):
+        first = reader.first
+        console.warn(f"Blocks before {first} are not stored here.")
     first, last = require_range(first, last, reader.height)
 
     annotations = read_annotations(reader)

@@ -16,6 +16,7 @@ from flobc.chain.block_checks import damage_breaks
 from flobc.chain.locations import open_segments
 from flobc.chain.model_folder import is_model_folder, is_study_folder
 from flobc.chain.offchain_metadata import load_sites
+from flobc.chain.privacy_spent import describe_uncounted
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.base import STUDY
 from flobc.chain.run_directory import SITE_NODES
@@ -45,6 +46,7 @@ from flobc.cli.shared_options import ANY_PATH, chain_id_option
 from flobc.config.value_types import digest
 from flobc.errors import IncompleteError, UsageError, VerificationError
 from flobc.host.process_memory import keep_freed_memory
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.versions import is_current_protocol
 
 if TYPE_CHECKING:
@@ -186,7 +188,7 @@ def _verify_chain(
         path_prefix = f"{path if path.is_dir() else path.parent}/"
     shown = [
         *show_verdict("a chain, not an exported model or results", report.files, path_prefix),
-        *show_report(report, full=full),
+        *show_report(report, reader.genesis, full=full),
     ]
     if study is not None:
         data["study"] = describe_study(study, {})
@@ -351,7 +353,7 @@ def describe_rejected(count: int) -> str:
     return f"{count} rejected without effect; a few in each round are normal, because they come after a quorum"
 
 
-def show_report(report: VerifyReport, *, full: bool) -> Fields:
+def show_report(report: VerifyReport, genesis: Genesis, *, full: bool) -> Fields:
     """Yield the results of verification as names and values for users."""
     log_clause = ", and the log that led to them"
     if report.log_lost:
@@ -389,4 +391,4 @@ def show_report(report: VerifyReport, *, full: bool) -> Fields:
     )
     yield "updates", report.readers
     if report.epsilon is not None:
-        yield "privacy", f"each trainer spent at most epsilon {report.epsilon:.4g}"
+        yield "privacy", f"each trainer spent at most epsilon {report.epsilon:.4g}{describe_uncounted(genesis)}"

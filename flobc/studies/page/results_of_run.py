@@ -9,11 +9,11 @@ import numpy as np
 
 from flobc.analysis.delivered_model import choose_height
 from flobc.chain.certified_models import read_model
+from flobc.chain.first_model import starts_from_model
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.disclosure import FEWEST_PERSONS, protect_encoding
 from flobc.learning.data.loader import TableRows
 from flobc.learning.data.table_encoding import read_encoding
-from flobc.preparation.earlier_model import starts_from_model
 from flobc.research.simulation.run_result import RunResult
 from flobc.studies.page.results_page import FILES
 from flobc.studies.results.disclosure import release

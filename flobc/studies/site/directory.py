@@ -110,7 +110,8 @@ class SiteDirectory:
         """
         if not self._state.exists():
             return None
-        with explaining("The site cannot start", "restore the file from a backup (`flobc docs sites`)"):
+        advice = "restore the file from a backup (`flobc docs sites`)"
+        with explaining("The site cannot start", advice):
             state = decode_document(SiteState, self._read(self._state), str(self._state))
 
         for item in state.participations:
@@ -118,7 +119,8 @@ class SiteDirectory:
                 require_current_protocol(
                     item.protocol, f"Nothing was changed, because the study {item.name} in {self._state}"
                 )
-        return replace(state, participations=tuple(map(_add_sums, state.participations)))
+        with explaining("The site cannot start", advice):
+            return replace(state, participations=tuple(map(_add_sums, state.participations)))
 
     def load_state(self, key: bytes, federation: FederationFile) -> SiteState:
         """Return the stored state, or that of a new site.

@@ -23,7 +23,7 @@ from flobc.chain.readers.base import STUDY
 from flobc.errors import DataError, IncompleteError, UsageError, VerificationError, VersionError
 from flobc.host.documents import read_document
 from flobc.model_export.export import add_statuses
-from flobc.protocol.versions import PAGE_FORMAT, describe_format, find_release, read_format
+from flobc.protocol.versions import PAGE_FORMAT, RELEASES, describe_format, find_release, name_source, read_format
 from flobc.studies.page.results_page import FILES, PAGE, check_results, write_page
 from flobc.studies.results.results import Results
 from flobc.studies.rules.reports import Outcome, OutcomeProof, read_outcome
@@ -204,9 +204,11 @@ def _check_page(results: Results, folder: Path, oldest_signed_format: int) -> tu
     """
     page_format = max(_read_manifest(folder)[0], oldest_signed_format)
     if page_format < PAGE_FORMAT:
+        writers = (name_source(item.protocol) for item in RELEASES.values() if item.page_format == page_format)
         return [], [
-            f"{PAGE} and its tables have the earlier format {page_format}, and were not checked; get a new page from "
-            f"the signed reports with: flobc explorer {folder}"
+            f"{PAGE} and its tables have the earlier format {page_format}, and were not checked, which only "
+            f"{next(writers, 'their own release')} can do; get a new page from the signed reports with: flobc "
+            f"explorer {folder}"
         ]
     if unchecked_sentences := check_results(results, folder):
         return [], unchecked_sentences

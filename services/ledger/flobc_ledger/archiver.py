@@ -14,7 +14,7 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass
 
 from flobc.adapters.redis.stores import LedgerStores
-from flobc.chain.archive import PART_BLOCKS, archive_chain, list_parts
+from flobc.chain.archive import PART_BLOCKS, archive_chain, find_tip
 from flobc.chain.best_model import find_best
 from flobc.chain.model_history import ModelHistory
 from flobc.chain.readers import ChainReader
@@ -116,7 +116,8 @@ class Archiver:
         Raises:
             FlobcError: If the archive cannot be listed.
         """
-        return min(self._checked_height, max((part.height for part in list_parts(self._store)), default=0))
+        tip = find_tip(self._store, self._source.stores.blocks.first)
+        return 0 if tip is None else min(self._checked_height, tip.height)
 
     def read_end(self) -> tuple[Checkpoint | None, BestModel | None]:
         """Return the checkpoint of the newest archived block and the best model up to it, as far as there are any.
@@ -124,7 +125,7 @@ class Archiver:
         Raises:
             FlobcError: If the archive cannot be read.
         """
-        newest_part = max(list_parts(self._store), key=lambda part: part.height, default=None)
+        newest_part = find_tip(self._store)
         if newest_part is None:
             return None, None
 

@@ -241,3 +241,19 @@ def test_a_report_has_what_the_blocks_say_and_no_trust(stored):
         (f"trainer-{index}", None, index == 3) for index in range(4)
     ]
     assert "can replay its log" in (stored / "report" / "report.md").read_text()
+
+
+@pytest.mark.parametrize("release", ALL)
+def test_blocks_are_listed_from_the_oldest_stored_one(stored):
+    assert [block["height"] for block in ask("chain blocks archive")] == [1, 2, 3, 4]
+    assert [block["height"] for block in ask("chain blocks archive/00000002-00000004.flobc.zip")] == [2, 3, 4]
+
+
+@pytest.mark.parametrize("release", ["2.0.0"])
+def test_invalid_places_are_named_with_the_way_to_read_them(stored, monkeypatch):
+    assert f"flobc verify {stored / 'outcome'}" in flobc("status", "outcome", code=2)
+    assert "no chain and no proof" in flobc("verify", "outcome.safetensors", code=2)
+    assert "only FLoBC 2.0.0 from commit af662738 can do" in flobc("verify", "../results")
+
+    monkeypatch.setattr("flobc.chain.readers.stopped_system.is_served", lambda _: True)
+    assert f"once it is stopped, with: flobc down --dir {stored / 'system'}" in flobc("status", "system", code=5)

@@ -13,8 +13,11 @@ from flobc import UsageError, VerificationError, run
 from flobc.chain.certified_models import read_model
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis, load_settings
+from flobc.chain.salts import compute_continuation_salt, compute_start_salt, has_earlier_model, has_seeded_keys
+from flobc.chain.seeded_keys import SEEDED_SALT
 from flobc.config.parameters import read_values
-from flobc.preparation.resolve import resolve
+from flobc.preparation.inherited_settings import list_inherited
+from flobc.preparation.resolve import GIVEN, resolve
 from flobc.protocol.encoding import tagged
 from tests.releases.checks import changed, flip, flobc
 from tests.releases.samples import ALL, read_answer, unpack_sample
@@ -121,11 +124,41 @@ def test_invalid_start_is_refused_and_leaves_no_run(earlier, tmp_path):
     assert not (tmp_path / "new" / "genesis").exists()
 
 
+@pytest.mark.parametrize("task", ["line.py:task", "line.py", "synthetic"])
 @pytest.mark.parametrize("release", ALL)
-def test_privacy_is_not_dropped_in_silence(stored):
-    assert "give it with --dp-epsilon" in flobc(
-        *["run", "--start-from", "private", "--task", "line.py:task", "--dir", "new"], code=2
-    )
+def test_privacy_is_not_dropped_in_silence(stored, task):
+    assert "give it with --dp-epsilon" in flobc("run", task, "--start-from", "private", "--dir", "new", code=2)
+
+
+def test_another_spelling_of_the_task_inherits_all_and_another_task_the_seed(earlier):
+    for task, rule in (("examples.numpy_task", "median"), ("synthetic", "weighted_mean")):
+        inherited = list_inherited({"start_from": earlier.directory, "task": task}, "run", GIVEN)
+        assert (inherited["seed"], inherited.get("aggregator", "weighted_mean")) == (7, rule)
+
+
+def test_a_continuation_keeps_the_mark_of_an_earlier_model():
+    """CHAIN-61."""
+    salt = compute_start_salt(SEEDED_SALT, bytes(32))
+    continued = compute_continuation_salt(salt, bytes(range(32)))
+    assert continued != salt
+    assert has_earlier_model(continued)
+    assert has_seeded_keys(continued)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", ["2.0.0"])
+def test_an_epsilon_is_not_claimed_for_the_earlier_models_training(stored):
+    options = ["line.py:task", "--rounds", 2, "--workers", 1]
+    texts = [flobc("run", *options, "--start-from", "coded", "--dp-epsilon", 1, "--dir", "new")]
+    flobc("model", "export", "new", "--out", "model")
+    texts += [flobc("verify", "new"), flobc("verify", "model"), (stored / "model" / "README.md").read_text()]
+    for text in texts:
+        assert "this does not count the training of the earlier model" in " ".join(text.split())
+    assert "this does not count updates that are in no block" in flobc("verify", "private")
+
+    flobc("run", *options, "--start-from", "private", "--dp-noise-multiplier", 0, "--dir", "plain")
+    params = load_genesis(stored / "plain").params
+    assert (params.privacy.noise, params.secure_aggregation) == (0, True)
 
 
 @pytest.mark.slow

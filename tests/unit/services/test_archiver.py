@@ -10,16 +10,18 @@ import pytest
 
 from flobc.adapters.filesystem.object_store import FolderStore
 from flobc.analysis.contribution_statement import read_statement
-from flobc.chain.archive import archive_chain, list_parts
+from flobc.chain.archive import archive_chain, get_part_name, list_parts
 from flobc.chain.archived_chain import join_archive, open_archive
 from flobc.chain.best_model import find_best
 from flobc.chain.certified_models import read_model
 from flobc.chain.readers import ChainReader
 from flobc.chain.verification import verify_chain
-from flobc.chain.verify_segments import verify_segments
+from flobc.chain.verify_segments import Segment, verify_segments
+from flobc.errors import DataError, VerificationError
 from flobc.protocol import best_model
 from flobc.protocol.blocks import Header
 from flobc_ledger.pruning import Pruner
+from tests.releases.checks import changed
 from tests.support.services import ServiceSimulation
 from tests.support.waiting import wait_until
 from tests.unit.services.test_archived_history import SimulationReader
@@ -149,3 +151,51 @@ def test_a_reader_finds_what_is_deleted_after_it_was_opened(simulation: ServiceS
     with closing(open_whole(simulation)) as chain:
         assert archive_chain(chain, copy).lost == range(0)
     assert verify_segments(list_parts(copy), full=False).blocks_checked == ROUNDS + 2 * KEPT
+
+
+def list_part_files(simulation: ServiceSimulation) -> list[Path]:
+    return sorted(Path(simulation.archive.name).glob("*.flobc.zip"))
+
+
+@pytest.mark.slow
+def test_a_lost_part_is_written_again_before_its_blocks_are_deleted(simulation: ServiceSimulation) -> None:
+    simulation.keep_blocks = 0
+    simulation.start()
+    archiver = simulation.open_archiver(threading.Event())
+    for height in (2, 5, 7):
+        simulation.advance_to(height)
+        archiver.catch_up(height)
+
+    (Path(simulation.archive.name) / get_part_name(2, 5)).unlink()
+    assert archiver.read_height() == 2
+    archiver.catch_up()
+    assert archiver.read_height() == verify_segments(list_parts(simulation.archive), full=False).blocks_checked == 7
+
+
+@pytest.mark.slow
+def test_invalid_archive_fails_the_verification_of_its_chain(simulation: ServiceSimulation) -> None:
+    """CHAIN-8."""
+    simulation.start()
+    for height in range(KEPT // 2, ROUNDS - KEPT, KEPT // 2):
+        advance_archived(simulation, height)
+    advance_until_pruned(simulation)
+    simulation.stop()
+
+    def verify_whole():
+        return verify_segments([Segment(1, ROUNDS, lambda: open_whole(simulation))], full=False)
+
+    assert verify_whole().blocks_checked == ROUNDS
+    parts = list_part_files(simulation)
+    with changed(parts[0], lambda data: data[:100]), pytest.raises(DataError, match=parts[0].name):
+        verify_whole()
+
+    for lost_parts in (parts[1:2], parts[2:]):
+        contents = {path: path.read_bytes() for path in lost_parts}
+        for path in lost_parts:
+            path.unlink()
+        with pytest.raises(VerificationError, match=r"lacks blocks .* add the missing part"):
+            verify_whole()
+        with closing(open_whole(simulation)) as chain:
+            assert chain.block(ROUNDS) is not None, "other commands still show the newest blocks"
+        for path, data in contents.items():
+            path.write_bytes(data)
