@@ -23,6 +23,7 @@ _BOOKKEEPING = re.compile(
         | [^/]+\.(block|model|payload|state|step|seal|plan|key|log|end|sig)
         | (settings|task|encoding|masks|sites|site_nodes|shards|system|manifest|tests|secrets|study|flobc-results)\.json
         | names\.json                                           # of an earlier protocol version
+        | parts\.json | code/.+\.(py|toml) | code/requirements\.txt | code/[^/]+\.common\.json
         | rounds\.jsonl | machines\.txt | scenario\.yaml | common-examples\.npz
         | \.[^/]+ | \.git/.+                                    # hidden files of other tools
     )""",

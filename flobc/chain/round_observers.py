@@ -41,12 +41,13 @@ class RoundReport:
 class TestReport:
     """Loss of a block's model on the test set, and the task's metrics by name, the most important one first.
 
-    No trainer or validator has the test set.
+    No trainer or validator has the test set. If the run has no valid one, ``is_measured`` is False.
     """
 
     height: int
     loss: float
     metrics: Mapping[str, float]
+    is_measured: bool = True
 
     @property
     def accuracy(self) -> float | None:
@@ -56,7 +57,7 @@ class TestReport:
     @property
     def values(self) -> dict[str, float]:
         """The loss and all metrics by name."""
-        return {"loss": self.loss, **self.metrics}
+        return {"loss": self.loss, **self.metrics} if self.is_measured else {}
 
 
 def list_curves(tests: Mapping[int, Mapping[str, float]]) -> dict[str, list[tuple[int, float]]]:

@@ -12,6 +12,7 @@
     DIR/noise.key       the secret behind all noise that trainers add to their updates
     DIR/encoding.json   how own data is encoded   DIR/sites.json  the last results at each site
     DIR/masks.json      a few test images of a segmentation, with their masks
+    DIR/code/           a copy of the task's code                  DIR/parts.json  what has trained and tested
     DIR/local/          what each trainer keeps for itself, if the task has such a state
     DIR/task.json       what a task that was given as an object computed when the run began
     DIR/site_nodes.json the name, trainer and validator of each site, if the run has sites
@@ -54,6 +55,8 @@ TESTS = "rounds.jsonl"
 MACHINES = "machines.txt"
 SITE_NODES = "site_nodes.json"
 NOISE = "noise.key"
+CODE = "code"
+PARTS = "parts.json"
 SCENARIO = "scenario.yaml"
 """Name of the file that describes the simulation. Only simulations have this file."""
 _MAX_TEXT_BYTES = 1 << 28

@@ -82,7 +82,8 @@ class PlainProgress(Observer):
 def describe_round(report: RoundReport, test: TestReport | None) -> str:
     """Return a round as one line. ``test`` has the results of its model, or is None if it has not been tested yet."""
     values = {} if test is None else (test.metrics or test.values)
-    test_results = ", ".join(f"{name} {value:.4f}" for name, value in values.items()) or "pending"
+    test_results = ", ".join(f"{name} {value:.4f}" for name, value in values.items())
+    test_results = test_results or ("pending" if test is None else "-")
 
     block = report.block
     # The line mentions the backstop only if it has intervened in this round.

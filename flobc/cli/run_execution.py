@@ -16,7 +16,7 @@ from flobc.analysis.idle_updates import describe_idle_updates
 from flobc.analysis.problem_notices import list_sentences
 from flobc.analysis.sample_masks import MASKS, SampleMasks, save_masks
 from flobc.analysis.site_table import describe_cells, list_cells
-from flobc.analysis.site_tests import build_site_tests, save_site_tests
+from flobc.analysis.site_tests import SiteTests, build_site_tests, save_site_tests
 from flobc.chain.annotations import Annotations
 from flobc.chain.best_model import describe_best
 from flobc.chain.privacy_spent import compute_spending, describe_spending, describe_uncounted
@@ -55,6 +55,7 @@ from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import DataError, MissingExtraError, NotFoundError, UsageError
 from flobc.extras import require_extras
 from flobc.host.process_memory import keep_freed_memory, reduced_garbage_collection, release_freed_memory
+from flobc.learning.data.site_results import omit_small_sites
 from flobc.learning.task_api.capabilities import ProcessTask, has_capability
 from flobc.learning.task_api.task import Task
 from flobc.preparation.genesis_builder import prepare_chain
@@ -125,10 +126,12 @@ def execute(
 
         alone_results = train_alone(result, console) if compare_alone else []
         if result.site_tests:
-            save_site_tests(root, build_site_tests(result.state.height, result.site_tests, alone_results))
+            save_site_tests(root, _build_public_tests(result, alone_results))
         if result.masks:
             save_masks(root, SampleMasks(result.state.height, result.masks))
             console.say(f"{root / MASKS} holds {len(result.masks)} test images with their masks, which reports show.")
+        if result.no_test_reason:
+            remove_results(root)
         has_results_page = result.site_tests and not result.script_tests
         closing_sentences = write_results_page(result, root, compare_alone) if has_results_page else []
 
@@ -139,6 +142,13 @@ def execute(
             console.warn(sentence)
 
         release_freed_memory()  # a process with torch needs the most memory while it exits
+
+
+def _build_public_tests(result: RunResult, alone: Sequence[Row]) -> SiteTests:
+    """Return the results at each site that reports may show."""
+    together = omit_small_sites(result.site_tests, result.prepared.task, result.test_groups)
+    shown_sites = {row["site"] for row in together}
+    return build_site_tests(result.state.height, together, [row for row in alone if row["site"] in shown_sites])
 
 
 def train(plan: RunPlan, root: Path, moved: Path | None, console: Console) -> RunResult:
@@ -377,7 +387,7 @@ def list_round_cells(row: Row) -> tuple[str, ...]:
 
 def print_sites(result: RunResult, alone: Sequence[Row]) -> None:
     """Print the table of sites. Of many sites, print those that stand out or have the highest test loss."""
-    ranked_sites = sorted(result.sites, key=lambda site: (not site.get("finding"), -site["loss"]))
+    ranked_sites = sorted(result.sites, key=lambda site: (not site.get("finding"), -site.get("loss", 0.0)))
     # A site can have two rows: one for the shared model, and one for the model that it trained alone.
     hidden_rows = {name for site in ranked_sites[_MAX_SITES:] for name in (site["site"], f"{site['site']} alone")}
     tests = build_site_tests(result.state.height, result.site_tests, alone) if result.site_tests else None

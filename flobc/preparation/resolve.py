@@ -23,7 +23,14 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from flobc.chain.named_code import allow_stored_code
-from flobc.chain.run_directory import is_run_directory, load_genesis, load_height, load_settings, validate_no_simulation
+from flobc.chain.run_directory import (
+    CODE,
+    is_run_directory,
+    load_genesis,
+    load_height,
+    load_settings,
+    validate_no_simulation,
+)
 from flobc.chain.seeded_keys import derive_operator
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import NO_VALUE, PARAMETERS, TRAINING, Given, expand_arguments, read_values, write_values
@@ -134,7 +141,7 @@ def resolve(
 
         allow_stored_code(directory, user_values.get("task"), user_values.get("attack", ()), is_object=task is not None)
         if task is None:
-            validate_same_code(stored_settings.task, genesis.code)
+            validate_same_code(stored_settings.task, genesis.code, directory / CODE)
             task = _load_task(stored_settings.task)
             # This refuses values that the task ignores. It runs the task's code, so that code was checked first.
             _get_checked_suggestions(task, stored_settings.trainers, user_values)

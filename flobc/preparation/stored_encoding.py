@@ -4,26 +4,25 @@ The genesis holds only the encoding's digest, which also protects this file.
 """
 
 import json
-import logging
 from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.text_files import load_json
 from flobc.chain.run_directory import is_run_directory
+from flobc.learning.data.division import DividingTask, Division
 from flobc.learning.data.task_uri import format_encoding
-from flobc.learning.task_api.capabilities import ExplainedTask, has_capability
+from flobc.learning.task_api.capabilities import ExplainedTask, has_capability, has_members
 from flobc.learning.task_api.model_spec import list_without_constants
 from flobc.learning.task_api.task import Splits, Task, compute_tensor_digest
+from flobc.preparation.held_out import HeldOut, hold_out, load_record
 from flobc.protocol.genesis import ModelSpec
-
-logger = logging.getLogger(__name__)
 
 _ENCODING_FILE = "encoding.json"
 
 
 def restore_encoding(root: Path | None, task: Task) -> None:
-    """Let ``task`` use the encoding with which the run in ``root`` began, if there is one.
+    """Let ``task`` use the encoding and the division with which the run in ``root`` began, if there is one.
 
     Raises:
         DataError: If the stored encoding is damaged.
@@ -34,6 +33,9 @@ def restore_encoding(root: Path | None, task: Task) -> None:
     stored = _load(root)
     if stored:
         task.keep_encoding(stored["encoding"])
+    if stored and has_members(task, DividingTask):
+        record = load_record(root)
+        task.keep_division(Division(stored["divides_rows"], record.parts if record else {}))
 
 
 def find_encoding_for_export(root: Path | None, model: ModelSpec) -> dict[str, Any] | None:
@@ -56,34 +58,33 @@ def find_encoding_for_export(root: Path | None, model: ModelSpec) -> dict[str, A
 
 
 def record_data(root: Path, task: Task, splits: Splits | None) -> None:
-    """Store the encoding of a new run. Warn if a resumed run has other data than at its start.
+    """Store the encoding of a new run.
 
     Args:
         root: The run's directory.
         task: Only a task that explains its encoding has one to store.
         splits: The whole data set, or None if the task divides its data itself.
     """
-    if splits is None or not has_capability(task, ExplainedTask):
+    if splits is None or not has_capability(task, ExplainedTask) or _load(root) is not None:
         return
 
-    if _load(root) is None:
-        file_content = {"encoding": dict(task.get_encoding()), "digests": _compute_digests(splits)}
-        write_atomically(root / _ENCODING_FILE, [json.dumps(file_content, indent=1).encode(), b"\n"])
-    elif has_changed(root, splits):
-        logger.warning(
-            "The data has changed since the run began. The model keeps its encoding, but the examples are divided "
-            "again, so it may have trained on some of the test set. Measure it on new data with flobc model evaluate."
-        )
+    file_content = {
+        "encoding": dict(task.get_encoding()),
+        "digests": _compute_digests(splits),
+        "divides_rows": has_members(task, DividingTask) and task.get_division().divides_rows,
+    }
+    write_atomically(root / _ENCODING_FILE, [json.dumps(file_content, indent=1).encode(), b"\n"])
 
 
-def has_changed(root: Path, splits: Splits) -> bool:
-    """Return whether the run in ``root`` is known to have begun with other data.
+def find_test_set(root: Path | None, task: Task, splits: Splits) -> HeldOut:
+    """Return the data with only those test examples on which the model of the run in ``root`` cannot have trained.
 
     Raises:
-        DataError: If the stored encoding is damaged.
+        DataError: If the stored encoding or the record of the parts is damaged.
     """
-    stored = _load(root)
-    return stored is not None and stored["digests"] != _compute_digests(splits)
+    stored = None if root is None else _load(root)
+    has_changed = stored is not None and stored["digests"][0] != splits.train.digest()
+    return hold_out(root, task, splits, has_changed=has_changed)
 
 
 def _compute_digests(splits: Splits) -> list[str]:
@@ -94,6 +95,7 @@ def _load(root: Path) -> dict[str, Any] | None:
     """Return the stored encoding and data digests of the run in ``root``, or None if it has stored none."""
 
     def read(stored: Any) -> dict[str, Any]:
-        return {"encoding": dict(stored["encoding"]), "digests": stored["digests"]}
+        divides_rows = bool(stored.get("divides_rows", True))  # FLoBC 3.0 always did
+        return {"encoding": dict(stored["encoding"]), "digests": list(stored["digests"]), "divides_rows": divides_rows}
 
     return load_json(root / _ENCODING_FILE, read, "restore it, or delete it") if is_run_directory(root) else None

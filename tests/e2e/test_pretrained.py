@@ -98,7 +98,7 @@ def test_images_are_learnt_on_a_backbone_of_timm(transformers, size):
 def test_the_export_of_other_architectures_has_the_outputs_of_the_chain(transformers, tmp_path, name, is_small):
     is_text = "gpt" in name
     model = write_smaller(name, tmp_path / "small") if is_small else name
-    data = f"{write_topics(Path('topics.csv'))}?label=topic&" if is_text else f"{write_stripes(Path('images'), 2)}?"
+    data = f"{write_topics(Path('topics.csv'))}?label=topic&" if is_text else f"{write_stripes(Path('images'), 5)}?"
     result = run(task=f"data:{data}model={model}", trainers=1, validators=1, rounds=1, steps=1, preset="fedavg")
     assert result.history[0]["accepted"] == 1
     export_folder(result.open_chain(), Path("out"), task=result.prepared.task)
@@ -156,7 +156,7 @@ def test_an_evaluation_uses_all_examples():
 
 @pytest.mark.parametrize("tune", ["lora", "all"])
 def test_every_export_scales_images_to_the_size_of_the_run(transformers, tune):
-    image = write_stripes(Path("images"), count=3) / "down" / "0.png"
+    image = write_stripes(Path("images"), count=5) / "down" / "0.png"
     options = "--model timm/resnet18.a1_in1k --image-size 40 --trainers 1 --rounds 1 --steps 2 --preset fedavg"
     assert main(f"run images {options} --tune {tune} --validators 1 --dir run".split()) == 0
 
@@ -199,7 +199,7 @@ def test_long_texts_are_cut_and_counted():
 def test_invalid_model_or_text(name, message):
     write_topics(Path("topics.csv"))
     write_bert(Path("bert"))
-    write_stripes(Path("images"), 2)
+    write_stripes(Path("images"), 5)
     Path("two.csv").write_text("title,body,label\n" + "".join(f"on {n},about {n},{n % 2}\n" for n in range(20)))
     with pytest.raises((UsageError, DataError), match=message):
         get_task(f"data:{name}").load(DataSource())

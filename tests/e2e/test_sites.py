@@ -145,8 +145,12 @@ def test_a_block_and_its_export_are_evaluated_like_the_predictions(flobc):
 
     write_site("sites/north.csv", 299)
     answer, _ = flobc("model evaluate run --data sites")
+    assert by_site(answer["test_examples"][1:], "loss")["south"] == pytest.approx(by_site(evaluated, "loss")["south"])
+
+    Path("run/parts.json").unlink()  # as for another user's model
+    answer, printed = flobc("model evaluate run --data sites")
     assert "test_examples" not in answer
-    assert "cannot tell" in answer["notes"][-1]
+    assert "cannot tell" in answer["notes"][-1] + printed
 
     Path("new.csv").write_text("first,second\n1,2\n")
     assert "new.csv has no column 'ill'" in flobc("model evaluate m.safetensors --data new.csv", 2)[1]
@@ -167,14 +171,12 @@ def test_a_trainer_keeps_the_site_of_its_name_when_new_rows_change_the_order(flo
 @pytest.mark.slow
 def test_training_continues_with_new_rows_and_from_an_export(flobc):
     flobc(f"{RUN} --rounds 1 --dir run")
-    assert "has changed" not in flobc("run --dir run --rounds 2")[1]
     write_site("sites/north.csv", 320)
     write_site("sites/east.csv", 200)
-    summary, printed = flobc("run --dir run --rounds 3")
-    assert "The data has changed since the run began" in printed
+    summary, _ = flobc("run --dir run --rounds 3")
     assert by_site(summary["sites"])["east"] > 0.85
     flobc("model export run --out model")
-    assert "measured nothing, because the data has changed" in Path("model/README.md").read_text()
+    assert "| all | 184 |" in Path("model/README.md").read_text()
     continued, _ = flobc("run --data sites --start-from model --rounds 1 --validators 1 --dir next")
     assert continued["accuracy_by_height"]["0"] == summary["test_accuracy"]
     assert len(continued["trust"]) == 4
@@ -190,7 +192,9 @@ def test_images_and_arrays_keep_their_encoding_when_a_run_is_resumed(flobc, data
     def write(count):
         values = np.random.default_rng(0).normal(size=(count * 3, 4))
         np.savez("arrays.npz", features=values, labels=(values[:, 0] > 0) * 7)
-        write_stripes(Path(f"images-{count}"), count)
+        for image in list(write_stripes(Path(f"images-{count}"), 12).glob("*/*.png")):
+            if int(image.stem) >= count:
+                image.unlink()
         Path("images").unlink(missing_ok=True)
         Path("images").symlink_to(f"images-{count}")
 
@@ -199,7 +203,7 @@ def test_images_and_arrays_keep_their_encoding_when_a_run_is_resumed(flobc, data
     before = run(rounds=1, **options).prepared.task.get_encoding()
     write(12)
     resumed = run(rounds=2, **options)
-    assert len(resumed.test_set) == 7
+    assert len(resumed.test_set) == 4 + 2  # a fifth of the first 24 examples, and of the 12 new ones
     assert resumed.prepared.task.get_encoding() == before
     if data == "images":
         assert flobc("model evaluate run --data images")[0]["sites"][0]["examples"] == 36
@@ -384,6 +388,9 @@ def test_a_table_with_a_foreign_schema_is_recognised_by_the_validators_loss(flob
     flobc("data describe sites/west.csv --label ill --out sites/schema.json")
     flobc(f"run --data sites/north.csv --schema sites/schema.json --trainers 1 --rounds 1 --dir run {options}")
     flobc("model export run --out model")
+    assert "north.csv trained this model" in flobc("model evaluate model --data sites")[1]
+
+    Path("run/parts.json").unlink()  # as for another user's model
     answer, printed = flobc("model evaluate model --data sites")
     assert by_site(answer["test_examples"], "examples") == {"all": 60, "north": 60}
     assert answer["test_examples"][0]["roc_auc"] == flobc("model evaluate run")[0]["sites"][0]["roc_auc"]

@@ -57,20 +57,25 @@ def test_three_sites_find_the_brain_and_the_report_shows_their_masks(tmp_path):
     assert "predicted mask" in (run.folder / "report" / "report.html").read_text()
 
 
-def test_most_hospitals_are_better_together_and_the_report_shows_all(tmp_path):
+def test_most_hospitals_are_better_together_and_the_report_shows_the_larger_ones(tmp_path):
     outcomes = follow(list_commands("hospitals"), tmp_path, execute_warm)
     run = find_outcome(outcomes, "flobc run")
     assert read_metric(run, "roc_auc") > 0.85
     assert "does not fit" not in run.output
     assert "so the last models fit their data worse" in run.output
 
-    results = json.loads((run.folder / "report" / "report.json").read_text())["sites"]["results"]
-    losses = {(row["site"], row["model"]): row["values"]["loss"] for row in results}
+    # A row of the printed table ends with the loss and three metrics.
+    table = find_outcome(outcomes, "flobc run --dir").output
+    printed = re.findall(r"(?m)^([A-Z]\w+\.csv)( alone)? .* (\d\.\d{4})(?: +\S+){3} *$", table)
+    losses = {(site, "alone" if alone else "together"): float(loss) for site, alone, loss in printed}
     sites = {site for site, _ in losses}
     assert len(sites) == 6
     assert sum(losses[site, "together"] < losses[site, "alone"] for site in sites) >= 4
+
+    results = json.loads((run.folder / "report" / "report.json").read_text())["sites"]["results"]
+    assert {row["site"] for row in results} == sites - {"Hvidovre.csv", "Munich.csv"}  # each has 4 test patients
     picture = (run.folder / "report" / "sites.svg").read_text()
-    assert all(f"{site}, {model}" in picture for site, model in losses)
+    assert all(f"{row['site']}, {row['model']}" in picture for row in results)
 
     rows = list(csv.DictReader((run.folder / "predicted.csv").read_text().splitlines()))
     risks = {

@@ -1,6 +1,7 @@
 """``flobc data``: describe, split, fetch and list data sets."""
 
 import json
+from dataclasses import replace
 from pathlib import Path
 
 import click
@@ -93,6 +94,7 @@ def describe(
         event=event or "",
         time=time or "",
         is_draft=True,
+        is_exact=is_partial,
     )
     _describe_table(file, data_options, out, statistics, console)
 
@@ -118,12 +120,15 @@ def _describe_table(
     # Check this before writing anything, so that a refusal leaves no file behind.
     if statistics is not None:
         require_frequent_codes(encoding, table.rows.whole, table.training)
+    elif out is not None and data_options.schema is None:
+        require_frequent_codes(encoding, table.rows.whole, table.training, allows_usual=True)
 
     if out is not None:
         write_json(out, table.encoding)
-        console.say(f"{out} has exact numbers and rare values; to describe private data to others, use --statistics.")
     if statistics is not None:
-        write_json(statistics, compute_statistics(table.training, encoding))
+        # Statistics have their own threshold, and need the kinds of the columns that the schema has left out.
+        exact_data = table if data_options.is_exact else load_own(file, replace(data_options, is_exact=True))
+        write_json(statistics, compute_statistics(table.training, read_encoding(exact_data.encoding, str(file))))
         if rare_classes := list_rare_classes(encoding, Persons(table.training, encoding)):
             warnings.append(
                 f"{statistics} names classes of fewer than {FEWEST_PERSONS} persons ({', '.join(rare_classes)}); "

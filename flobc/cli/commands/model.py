@@ -5,7 +5,7 @@ import io
 import json
 import tempfile
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
@@ -21,7 +21,7 @@ from flobc.chain.named_code import require_named_task
 from flobc.chain.offchain_metadata import load_sites
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.decryption_keys import attach_decryption_keys
-from flobc.chain.run_directory import is_run_directory, load_settings, load_stored_genesis, load_tests
+from flobc.chain.run_directory import CODE, is_run_directory, load_settings, load_stored_genesis, load_tests
 from flobc.chain.verification import require_chain_id
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options, require_height
 from flobc.cli.click_extensions import Group, argument, bundle, flag, option
@@ -57,8 +57,10 @@ from flobc.model_export.export import export_folder, export_model
 from flobc.model_export.proof import read_folder_blocks
 from flobc.ops.polling import wait_until
 from flobc.preparation.data_shards import find_source
+from flobc.preparation.export_check import require_no_persons
 from flobc.preparation.genesis_builder import validate_same_model
-from flobc.preparation.stored_encoding import find_encoding_for_export, has_changed, restore_encoding
+from flobc.preparation.held_out import find_export_parts
+from flobc.preparation.stored_encoding import find_encoding_for_export, find_test_set, restore_encoding
 from flobc.protocol.best_model import get_monitored
 from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis
@@ -87,6 +89,7 @@ def model() -> None:
 @chain_id_option
 @option("--sign", FILE, "sign the folder with this EC key (PEM), for model_signing verify")
 @force_option
+@flag("--reveal-persons", "export the model even if its encoding has values of fewer than 5 persons")
 @bundle(
     "wait_s",
     lambda wait, timeout_s: timeout_s if wait else 0.0,
@@ -105,6 +108,7 @@ def export(
     chain_id: bytes | None,
     sign: Path | None,
     force: bool,
+    reveal_persons: bool,
     console: Console,
 ) -> None:
     """Write a model as safetensors, with a manifest for checking it against the chain.
@@ -128,13 +132,18 @@ def export(
 
     # If the run's stored encoding is the model's only frozen tensor, a single file can be written without the task.
     encoding = find_encoding_for_export(location.path, reader.genesis.model) if is_single_file else None
-    if encoding is not None:
-        manifest = export_model(reader, out, model_height, force=force, encoding=encoding)
-    elif is_single_file:
-        task, _ = load_task_and_data(reader.genesis, location.path, task_name, console, with_test=False)
-        manifest = export_model(reader, out, model_height, force=force, task=task)
+    task: Task | None = None
+    splits: Splits | str = NO_TEST_SET
+    if encoding is None:
+        task, splits = load_task_and_data(
+            reader.genesis, location.path, task_name, console, with_test=not is_single_file
+        )
+    if not reveal_persons:
+        _require_no_persons(reader, location.path, task, encoding)
+
+    if is_single_file:
+        manifest = export_model(reader, out, model_height, force=force, task=task, encoding=encoding)
     else:
-        task, splits = load_task_and_data(reader.genesis, location.path, task_name, console, with_test=True)
         manifest = export_folder(
             reader,
             out,
@@ -149,6 +158,17 @@ def export(
     size = sum(file.stat().st_size for file in ([out] if is_single_file else out.iterdir()))
     fields = (("written", out), ("height", manifest["height"]), ("bytes", size))
     console.answer({"out": str(out), **manifest}, fields)
+
+
+def _require_no_persons(
+    reader: ChainReader, root: Path | None, task: Task | None, encoding: Mapping[str, Any] | None
+) -> None:
+    """Check the encoding that an export would hold. That of a study was checked when its sites consented."""
+    if task is not None and has_capability(task, ExplainedTask):
+        encoding = task.get_encoding()
+    if encoding is not None and reader.study_proof is None:
+        source = read_source(root) or DataSource(get_data_directory())
+        require_no_persons(reader.genesis.task, encoding, source.directory)
 
 
 def choose_height(reader: ChainReader, height: Height, root: Path | None, console: Console) -> int | None:
@@ -229,14 +249,13 @@ def load_task_and_data(
     source = read_source(root)
     try:
         require_named_task(genesis, root, task_name)
-        task = get_agreed_task(genesis.task, genesis.code, is_own=source is not None)
-        restore_encoding(root, task)
+        task = _get_chain_task(genesis, root if source else None)
         if has_capability(task, DataDependentTask):
             task.describe_with(source or DataSource(get_data_directory()))
 
         if task.name == genesis.name:
             # Load the data before checking the model. Otherwise the task would load it twice.
-            splits = _load_unchanged(root, task, source) if with_test and root and source else NO_TEST_SET
+            splits = _load_held_out(root, task, source) if with_test and root and source else NO_TEST_SET
             _require_model_info(task)
             return task, splits
         failure_reason = f"the task {genesis.task} is called {task.name} here, but {genesis.name} on the chain"
@@ -257,20 +276,26 @@ def load_task_and_data(
     return None, "the chain's task was not available"
 
 
-def _load_unchanged(root: Path, task: Task, source: DataSource) -> Splits | str:
-    """Return a run's data if it is unchanged since the run began, or else the reason why it cannot test the model.
+def _get_chain_task(genesis: Genesis, run: Path | None) -> Task:
+    """Return a chain's task. That of a ``run`` on this machine reads and divides its data as the run does."""
+    copy = None if run is None else run / CODE
+    task = get_agreed_task(genesis.task, genesis.code, is_own=run is not None, model=genesis.model, copy=copy)
+    restore_encoding(run, task)
+    return task
+
+
+def _load_held_out(root: Path, task: Task, source: DataSource) -> Splits | str:
+    """Return a run's data with the test examples on which it has not trained, or else the reason why it has none.
 
     The reason is published in the model's card, so it names no files.
     """
     if has_capability(task, PartitionedTask):
         return "the task divides its data itself"
     try:
-        splits = task.load(source)
-        if has_changed(root, splits):
-            return "the data has changed since the run began, and the model may have trained on the new test set"
+        held_out = find_test_set(root, task, task.load(source))
     except DataError, UsageError:
         return "the run's data was missing or could not be read"
-    return splits
+    return held_out.reason or held_out.splits
 
 
 def _require_model_info(task: Task) -> None:
@@ -329,9 +354,25 @@ def evaluate(
         return
 
     splits = _load_splits(reader.genesis, task, source)
+    if not has_capability(task, PartitionedTask):
+        splits = _require_test_set(root, task, splits, is_other_data=_is_other_data(root, data_dir))
     print_results(measure_chain(reader, model_height, task, splits), notes=[], console=console)
-    if root is not None and has_changed(root, splits):
-        console.warn("This is not the data with which the run began, so the model may have trained on its test set.")
+
+
+def _is_other_data(root: Path | None, data_dir: Path | None) -> bool:
+    run_directory = (read_source(root) or DataSource()).directory
+    return data_dir is not None and (run_directory is None or data_dir.resolve() != run_directory.resolve())
+
+
+def _require_test_set(root: Path | None, task: Task, splits: Splits, *, is_other_data: bool) -> Splits:
+    """Return the data with the test examples on which the model has not trained, or raise UsageError if it has none."""
+    held_out = find_test_set(root, task, splits)
+    if held_out.reason and is_other_data:
+        # The user has named other data, so a difference from the run's says nothing.
+        held_out = find_test_set(None, task, splits)
+    if held_out.reason:
+        raise UsageError(f"The model cannot be tested, because {held_out.reason}; name new data with --data-dir.")
+    return held_out.splits
 
 
 def _load_task_and_source(
@@ -350,8 +391,7 @@ def _load_task_and_source(
     source = DataSource(data_dir or default_source.directory, default_source.seed)
 
     require_named_task(genesis, root, task_name)
-    task = get_agreed_task(genesis.task, genesis.code, is_own=run_source is not None)
-    restore_encoding(root, task)
+    task = _get_chain_task(genesis, root if run_source else None)
     if has_capability(task, DataDependentTask):
         task.describe_with(source)
     return task, source
@@ -405,10 +445,13 @@ def _read_training(export: Path, block: Block | None = None) -> Training | None:
             last_blocks = deque(read_folder_blocks(export), maxlen=1)
             block = last_blocks.pop() if last_blocks else None
         if block is None:
-            return Training(parse_data_name(options))
+            return Training(parse_data_name(options), parts=find_export_parts(export))
         measurements = read_block_measurements(block)
         return Training(
-            parse_data_name(options), tuple(measurements.claims.values()), tuple(measurements.losses.values())
+            parse_data_name(options),
+            tuple(measurements.claims.values()),
+            tuple(measurements.losses.values()),
+            find_export_parts(export),
         )
     except OSError, ValueError, KeyError, TypeError, UsageError:  # the tensors alone can still be measured
         return None

@@ -46,7 +46,9 @@ FREE_TEXT = "different in nearly every row, as names and free text are"
 CONSTANT = "the same in every row"
 EMPTY = "empty"
 GROUPED = "named by --group-by"
-"""A column with this reason also decides how rows are divided, wherever the encoding is used."""
+IDENTIFIER = "an id"
+GROUPING = (GROUPED, IDENTIFIER)
+"""A column with one of these reasons also decides how rows are divided, wherever the encoding is used."""
 MAX_VALUES = 50
 """Number of frequent values of a category that get their own column."""
 _LARGE_SHARE = 0.9

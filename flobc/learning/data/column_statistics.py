@@ -22,6 +22,7 @@ from flobc.learning.data.column_encoding import (
     EMPTY,
     FEW_GAPS,
     GROUPED,
+    GROUPING,
     MAX_VALUES,
     Column,
     Numbers,
@@ -310,7 +311,7 @@ def _merge_values(parts: Sequence[_Summary]) -> Column:
     """
     filled_parts = [part for part in parts if not part.column.why.startswith(EMPTY)] or parts
     first = filled_parts[0]
-    for part in sorted(filled_parts, key=lambda part: part.column.why != GROUPED):
+    for part in sorted(filled_parts, key=lambda part: (part.column.why != GROUPED, part.column.why not in GROUPING)):
         if part.column.kind == "unused":
             return part.column
 

@@ -1,4 +1,4 @@
-"""Decide what a party may tell others about its table: only what at least ``min_patients`` persons share (STUDY-14).
+"""Decide what of a table may leave its owner, in a study or a run: only what ``min_patients`` persons share (STUDY-14).
 
 Theory of operation: all counts refer to persons, because one person may have many rows. A rare value of a category
 is left out. Numbers are winsorised, so that no outlier shows in a mean, and the results are rounded, so that two
@@ -25,6 +25,7 @@ from flobc.learning.data.column_encoding import (
     read_numbers,
 )
 from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.export_conventions import UNDETECTED, is_usual_missing_code
 from flobc.learning.data.repeated_ids import find_person_column
 from flobc.learning.data.table_encoding import Label, TableEncoding
 from flobc.learning.task_api.task import Indices
@@ -46,15 +47,22 @@ class Persons:
         table: The rows.
         encoding: Their encoding, with whose help the column of the persons is found.
         min_patients: How many persons must share what is published.
+        numbers: The person of each row, if the caller has found them.
 
     Attributes:
         column: The column that identifies persons. If it is empty, each row is one person.
         numbers: The person of each row, of shape (N,).
     """
 
-    def __init__(self, table: Table, encoding: TableEncoding, min_patients: int = FEWEST_PERSONS) -> None:
+    def __init__(
+        self, table: Table, encoding: TableEncoding, min_patients: int = FEWEST_PERSONS, numbers: Indices | None = None
+    ) -> None:
         self.min_patients = min_patients
         self.table = table
+        if numbers is not None:
+            self.column = encoding.group_by
+            self.numbers = numbers
+            return
 
         # Another party may have written the encoding, and left out the column of the persons.
         listed = {encoding.label.name, *(column.name for column in encoding.columns)}
@@ -127,24 +135,73 @@ def protect_encoding(
         DataError: The label would reveal a person, or no column remains.
     """
     persons = Persons(table, encoding, min_patients)
-    label = _protect_label(encoding, persons)
-    protected_encoding = replace(
-        encoding, label=label, columns=tuple(_protect(column, persons) for column in encoding.columns)
-    )
-    if not protected_encoding.inputs:
-        raise DataError(f"{table.name} has too few persons to describe any of its columns without revealing one.")
+    protected_encoding = protect_columns(encoding, persons)
+    if classes := encoding.label.classes:
+        counts = persons.count(classes[each] for each in encoding.encode_labels(table))
+        require_frequent_classes(
+            table.name, sorted(name for name in classes if counts[name] < min_patients), min_patients
+        )
 
+    notes = [f"Each {persons.column!r} counts as one person." if persons.column else _BY_ROWS]
+    if left_out := describe_rare(encoding, protected_encoding):
+        notes.append(f"Too few persons have these, so the model does not learn from them: {left_out}.")
+    return protected_encoding, notes
+
+
+def protect_columns(encoding: TableEncoding, persons: Persons) -> TableEncoding:
+    """Return an encoding with only the values, means and scales that enough persons share. Its classes stay.
+
+    Raises:
+        DataError: The label's mean would reveal a person, or no column remains.
+    """
+    columns = tuple(_protect(column, persons) for column in encoding.columns)
+    protected_encoding = replace(encoding, label=_protect_label(encoding.label, persons), columns=columns)
+    if not protected_encoding.inputs:
+        raise DataError(
+            f"{persons.table.name} has too few persons to describe any of its columns without revealing one."
+        )
+    return protected_encoding
+
+
+def describe_rare(exact: TableEncoding, protected: TableEncoding) -> str:
+    """Return which columns and how many values a protected encoding lacks, or an empty text."""
     left_out = []
-    for old, new in zip(encoding.columns, protected_encoding.columns, strict=True):
+    for old, new in zip(exact.columns, protected.columns, strict=True):
         if old.width and not new.width:
             left_out.append(f"the column {old.name!r}")
         elif old.width and old.values != new.values:
             left_out.append(f"{show_count(len(old.values) - len(new.values), 'value')} of {old.name!r}")
+    return _join(left_out)
 
-    notes = [f"Each {persons.column!r} counts as one person." if persons.column else _BY_ROWS]
-    if left_out:
-        notes.append(f"Too few persons have these, so the model does not learn from them: {_join(left_out)}.")
-    return protected_encoding, notes
+
+def protect_moments(numbers: Numbers, persons: Indices) -> tuple[float, float]:
+    """Return a mean and a scale that reveal no person, for one number per row. They are 0 and 1 for too few persons."""
+    winsorised = winsorise(numbers, persons, FEWEST_PERSONS)
+    return (0.0, 1.0) if np.isnan(winsorised).any() else _compute_rounded(winsorised, persons)
+
+
+def list_revealing(encoding: TableEncoding, persons: Persons) -> list[str]:
+    """Return the names of the columns in which an encoding has a value, class, code or mean of too few persons."""
+    names = [encoding.label.name] if list_rare_classes(encoding, persons) else []
+    for column in encoding.columns:
+        if column.name not in persons.table.columns:
+            continue
+
+        codes = _list_rare_codes(column, persons.table, persons.column, persons.min_patients)
+        is_revealing = not all(map(_is_usual_code, codes))
+        if column.kind == "category":
+            is_revealing |= not persons.find_rare(read_categories(column, persons.table)).isdisjoint(
+                filter(None, column.values)
+            )
+        elif column.width:
+            is_revealing |= not _protect_numbers(column, persons).width
+        if is_revealing:
+            names.append(column.name)
+    return names
+
+
+def _is_usual_code(word: str) -> bool:
+    return is_usual_missing_code(word) or UNDETECTED.fullmatch(word) is not None
 
 
 def require_frequent_classes(name: str, rare: Sequence[str], min_patients: int = FEWEST_PERSONS) -> None:
@@ -189,7 +246,12 @@ def _list_rare_codes(column: Column, table: Table, person_column: str, min_patie
 
 
 def require_frequent_codes(
-    encoding: TableEncoding, whole: Table, included: Table, min_patients: int = FEWEST_PERSONS
+    encoding: TableEncoding,
+    whole: Table,
+    included: Table,
+    min_patients: int = FEWEST_PERSONS,
+    *,
+    allows_usual: bool = False,
 ) -> None:
     """Check that no column has rare codes. They cannot be left out, because their cells need them.
 
@@ -198,6 +260,7 @@ def require_frequent_codes(
         whole: All rows, from which the codes were guessed.
         included: The rows that the model gets, in which the column of the persons is found.
         min_patients: How many persons must share a code.
+        allows_usual: Whether words that exports commonly have, such as ``refused``, may be rare.
 
     Raises:
         DataError: Fewer persons have a code.
@@ -205,6 +268,7 @@ def require_frequent_codes(
     person_column = Persons(included, encoding).column
     for column in (encoding.label.column, *encoding.columns):
         rare = _list_rare_codes(column, whole, person_column, min_patients)
+        rare = [word for word in rare if not (allows_usual and _is_usual_code(word))]
         if rare:
             raise DataError(
                 f"Fewer than {min_patients} persons in {whole.name} have {rare[0]!r} in column {column.name!r}, so the "
@@ -229,17 +293,30 @@ def is_derived_from(encoding: TableEncoding, training: Table) -> bool:
     return is_exact and (has_rare_values or bool(list_rare_classes(encoding, persons)))
 
 
+def is_listed_from(encoding: TableEncoding, table: Table) -> bool:
+    """Return whether a schema may have been made from a table, because the table has every value that it lists."""
+    columns = [column for column in encoding.columns if column.values and column.name in table.columns]
+    return all(set(column.values) <= set(read_categories(column, table)) for column in columns)
+
+
+def is_protected_fit(encoding: TableEncoding, training: Table) -> bool:
+    """Return whether these rows give all of an encoding's rounded means and scales, and it has any."""
+    columns = [column for column in encoding.columns if column.width and column.kind != "category"]
+    if not columns or any(column.name not in training.columns for column in columns):
+        return False
+
+    persons = Persons(training, encoding)
+    fitted_columns = [_protect_numbers(column, persons) for column in columns]
+    return all((old.mean, old.scale) == (new.mean, new.scale) for old, new in zip(columns, fitted_columns, strict=True))
+
+
 def _join(texts: Sequence[str]) -> str:
     return ", ".join(texts[:_SHOWN]) + (f" and {len(texts) - _SHOWN} more" if len(texts) > _SHOWN else "")
 
 
-def _protect_label(encoding: TableEncoding, persons: Persons) -> Label:
-    """Return the label as it may be published. Raise DataError if a class or its mean would reveal a person."""
-    label = encoding.label
+def _protect_label(label: Label, persons: Persons) -> Label:
+    """Return the label with a mean and scale that may be published. Raise DataError if there are none."""
     if label.classes:
-        counts = persons.count(label.classes[each] for each in encoding.encode_labels(persons.table))
-        rare = sorted(name for name in label.classes if counts[name] < persons.min_patients)
-        require_frequent_classes(persons.table.name, rare, persons.min_patients)
         return replace(label, mean=0.0, scale=1.0)
 
     target = _protect(label.column, persons)

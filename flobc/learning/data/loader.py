@@ -1,9 +1,9 @@
 """Load a user's own data, whatever it is: a table, a folder of images, arrays, chats, or one file per party.
 
 Theory of operation: ``load_own`` recognises the kind of data by its files, and divides the examples into training,
-validation and test. The division is the same in every call. Whatever the encoding takes from the data, such as means
-and categories, it takes from the training part alone. If a schema or an existing model already has an encoding, the
-data gets that one instead.
+validation and test. The division is the same in every call, and keeps each person's examples together. Whatever the
+encoding takes from the data, such as means and categories, it takes from the training part alone, and only if enough
+persons share it. If a schema or an existing model already has an encoding, the data gets that one instead.
 
 The result says how the data was encoded, so that other parties encode theirs in the same way, and users can apply the
 model.
@@ -11,8 +11,9 @@ model.
 
 import json
 import re
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -22,8 +23,35 @@ import numpy.typing as npt
 
 from flobc.errors import DataError
 from flobc.learning.data.chats import CHATS, Chat, ChatLine, read_chats, read_field
-from flobc.learning.data.column_encoding import GROUPED, HOURS, Column, guess_codes, parse_numbers, recognise_kind
+from flobc.learning.data.column_encoding import (
+    GROUPED,
+    HOURS,
+    IDENTIFIER,
+    Column,
+    guess_codes,
+    parse_numbers,
+    recognise_kind,
+)
 from flobc.learning.data.csv_tables import Table, join_tables, write_table
+from flobc.learning.data.disclosure import (
+    FEWEST_PERSONS,
+    Persons,
+    describe_rare,
+    is_protected_fit,
+    list_rare_classes,
+    protect_columns,
+    protect_moments,
+    require_frequent_classes,
+)
+from flobc.learning.data.division import (
+    Division,
+    KnownParts,
+    Names,
+    divide_examples,
+    join_persons,
+    require_no_copied_file,
+    select,
+)
 from flobc.learning.data.eligibility import guess_compared_columns, select_eligible
 from flobc.learning.data.guess_checks import list_questions, require_no_questions
 from flobc.learning.data.image_folder import (
@@ -43,7 +71,7 @@ from flobc.learning.data.parquet_and_arrow import (
     read_any_table,
     read_arrow,
 )
-from flobc.learning.data.partitioning import ShardScheme, assign_indices, find_classes, split_stratified
+from flobc.learning.data.partitioning import ShardScheme, assign_indices
 from flobc.learning.data.party_files import (
     Manifest,
     PartyFile,
@@ -53,11 +81,11 @@ from flobc.learning.data.party_files import (
     write_manifest,
 )
 from flobc.learning.data.repeated_ids import (
-    describe_repeated_ids,
     find_representatives,
     list_rows,
+    names_persons,
     number_persons,
-    require_one_part,
+    recognise_id,
 )
 from flobc.learning.data.schema_checks import (
     compare_files,
@@ -65,6 +93,14 @@ from flobc.learning.data.schema_checks import (
     describe_suspected_codes,
     require_same_spelling,
     require_trained_classes,
+)
+from flobc.learning.data.table_division import (
+    TablePersons,
+    divide_table,
+    find_persons,
+    number_rows,
+    record_parts,
+    require_distinct_sites,
 )
 from flobc.learning.data.table_encoding import (
     Label,
@@ -81,7 +117,8 @@ from flobc.learning.data.table_encoding import (
     refit_encoding,
 )
 from flobc.learning.data.task_uri import CHAT_FILE, TaskUri, is_pretrained, resolve
-from flobc.learning.data.time_order import describe_periods, describe_time_order, divide_by_time, read_times
+from flobc.learning.data.time_order import describe_periods, describe_time_order, read_times
+from flobc.learning.task_api.copies import number_array_copies, number_copies
 from flobc.learning.task_api.task import Examples, Indices, Splits, concatenate
 from flobc.text.did_you_mean import suggest
 
@@ -99,15 +136,11 @@ _ABOUT_DATA = re.compile(r"readme|licen[cs]e|requirements", re.IGNORECASE)
 _SHARD_SUFFIX = re.compile(r"-\d+-of-\d+")
 UNBALANCED = 0.8
 """If a class has a larger share of the examples, the accuracy alone says little."""
-_HELD_BACK_SHARE = 0.2
-"""Share of the examples for the validators, and again for the test."""
 _PIXEL_ENCODING = {"mean": 0.5, "scale": 0.25}
 """Constants, so that parties with different images encode theirs in the same way."""
 _PIXELS_IN_MEMORY = 1 << 23
 """This many values take 32 MiB, which hardly shows beside torch. Larger folders are read for each batch."""
 _LARGEST_IMAGE = 32
-
-Names = npt.NDArray[np.str_]
 
 
 @dataclass(frozen=True)
@@ -131,6 +164,8 @@ class DataOptions:
         time: The column with the time to the event.
         is_draft: Whether the result is the draft of a schema, which the user will read. Doubtful guesses are then
             warnings instead of errors, and a given ``schema`` is fitted again.
+        is_exact: Whether the encoding keeps exact means and rare values. The caller must then protect it itself.
+        division: The earlier division that the data continues.
     """
 
     label: str = ""
@@ -148,6 +183,8 @@ class DataOptions:
     event: str = ""
     time: str = ""
     is_draft: bool = False
+    is_exact: bool = False
+    division: Division = field(default_factory=Division)
 
 
 def build_data_options(task: TaskUri, directory: Path | None) -> DataOptions:
@@ -200,7 +237,8 @@ class LoadedData:
         training: The rows for training, if the data is a table.
         rows: What became of each row, if the data is a table.
         chats: The chats, if the data is chats. The examples' features are indices into them.
-        persons: The number of each chat's person, for training, validation and test.
+        persons: The number of the person of each row or chat, for training, validation and test.
+        parts: The part of each person by its key, with which a later division can keep it.
     """
 
     splits: Splits
@@ -211,6 +249,7 @@ class LoadedData:
     rows: TableRows | None = None
     chats: Sequence[Chat] = ()
     persons: tuple[Indices, ...] = ()
+    parts: KnownParts = field(default_factory=dict)
 
 
 def load_own(path: Path, data_options: DataOptions) -> LoadedData:
@@ -247,7 +286,7 @@ def load_own(path: Path, data_options: DataOptions) -> LoadedData:
         raise DataError(f"{path} holds both {' and '.join(suffixes)} files; keep one kind.")
     if suffixes[0] == ".npz":
         _require_array_options(path, data_options)
-        return _load_arrays(path.name, files, data_options.encoding)
+        return _load_arrays(path.name, files, data_options)
     if suffixes[0] in TABLES:
         return _load_table_files(path, files, data_options)
     raise DataError(
@@ -358,7 +397,15 @@ def count_groups(path: Path, data_options: DataOptions) -> int:
     if pictures is not None:
         return len({picture.site for picture in pictures} - {""})
 
-    groups = load_own(path, data_options).splits.groups
+    # The command may resume a chain that divides rows, so the refusals of new chains are left to the task.
+    options = replace(data_options, is_exact=True)
+    try:
+        groups = load_own(path, options).splits.groups
+    except DataError as error:
+        try:
+            groups = load_own(path, replace(options, division=Division(divides_rows=True))).splits.groups
+        except DataError:
+            raise error from None
     return 0 if groups is None else len(np.unique(groups))
 
 
@@ -374,7 +421,7 @@ def count_examples(path: Path) -> int:
     if is_arrow(path) or all(file.suffix.lower() in TABLES for file in list_files(path)):
         return len(read_tables(path))
 
-    splits = load_own(path, DataOptions()).splits
+    splits = load_own(path, DataOptions(is_exact=True, division=Division(divides_rows=True))).splits
     return len(splits.train) + len(splits.validation) + len(splits.test)
 
 
@@ -422,12 +469,15 @@ def _load_chats(path: Path, files: Sequence[Path], data_options: DataOptions) ->
 
     labels = np.zeros(len(lines), np.int64)
     first_chats, persons = _group_chats(lines, data_options.group_by)
-    # Persons are divided instead of chats. Each person's first chat stands for the others, which must be in its part.
     if given_parts is not None and (given_parts != given_parts[first_chats][persons]).any():
         raise DataError(f"{path.name} has a {data_options.group_by} in several parts; keep each in one file.")
-    rows = list_rows(
-        persons, divide(labels[first_chats], _select(groups, first_chats), _select(given_parts, first_chats))
-    )
+    contents = [repr((line.chat.messages, line.chat.options)) for line in lines]
+    if not data_options.division.divides_rows:
+        copies = number_copies(contents)
+        if given_parts is None:
+            require_no_copied_file((line.file for line in lines), copies)
+        persons = join_persons(persons, copies)
+    rows, parts = divide_examples(contents, persons, labels, groups, given_parts, data_options.division.known_parts)
 
     notes = [f"{path.name}: {len(lines)} chats; loss and accuracy are those of the answers' tokens"]
     num_plain = sum(line.chat.is_plain for line in lines)
@@ -441,11 +491,8 @@ def _load_chats(path: Path, files: Sequence[Path], data_options: DataOptions) ->
         notes=tuple(notes),
         chats=[line.chat for line in lines],
         persons=tuple(persons[part] for part in rows),
+        parts=parts,
     )
-
-
-def _select(names: Names | None, rows: Indices) -> Names | None:
-    return None if names is None else names[rows]
 
 
 def _show_first(names: Sequence[str], limit: int) -> str:
@@ -600,17 +647,39 @@ def _load_table(
     )
 
     options, grouping_warnings = _complete_options(cohort.table, data_options, outcome_schema, given_schema)
-    division = _divide_table(cohort, options)
+    if given_schema is None:
+        columns = _guess_columns(cohort.table, outcome_schema, options, excluded_columns)
+    else:
+        columns = list(given_schema.columns)
+
+    # The persons are found even if a chain divides rows, because its test results then depend on whom it tests.
+    persons = _find_persons(cohort, columns, options, given_schema)
+    divided_persons = number_rows(cohort.table, options.group_by) if options.division.divides_rows else persons
+    if given_schema is None and not options.division.divides_rows:
+        columns = _mark_id(columns, persons.column)
+    if by_file and not options.division.divides_rows:
+        require_distinct_sites(cohort.table, _list_contents(cohort.table, columns, options))
+
+    division = _divide_table(cohort, divided_persons, options, given_schema)
     training = cohort.table.select(division.rows[0].tolist())
 
     if given_schema is None:
-        schema, schema_warnings = _guess_schema(cohort, division, training, outcome_schema, options, excluded_columns)
+        exact_schema, schema_warnings = _guess_schema(cohort, division, training, outcome_schema, options, columns)
     else:
-        schema, schema_warnings = _apply_schema(cohort, training, given_schema, options)
+        exact_schema, schema_warnings = _apply_schema(cohort, training, given_schema, options)
+    schema = exact_schema
+    if not options.is_exact and (given_schema is None or options.is_draft):
+        schema = _protect_schema(exact_schema, given_schema, persons, training, division.rows[0])
+
+    known_parts = record_parts(persons, _list_contents(cohort.table, schema.columns, options), division.rows)
+    if options.division.divides_rows:
+        division = _omit_trained_persons(division, persons.numbers)
     parts = [schema.encode_examples(cohort.table.select(rows.tolist())) for rows in division.rows]
 
-    notes = _list_table_notes(cohort, schema, division, options.where)
+    notes = _list_table_notes(cohort, exact_schema, schema, division, options.where)
     site_warnings = _describe_emptied_groups(cohort.all_groups, cohort.groups, options.label)
+    if not options.is_exact and not options.division.divides_rows:
+        cohort = _rename_small_groups(cohort, persons.numbers)
 
     return LoadedData(
         splits=build_splits(parts, division.rows, cohort.groups),
@@ -626,7 +695,89 @@ def _load_table(
             where=options.where,
             split_by=options.split_by,
         ),
+        persons=tuple(persons.numbers[rows] for rows in division.rows),
+        parts=known_parts,
     )
+
+
+def _list_contents(table: Table, columns: Sequence[Column], options: DataOptions) -> list[str]:
+    """Return the names of the columns that the model reads, and then of those that it predicts."""
+    return [
+        *(column.name for column in columns if column.kind != "unused" and column.name in table.columns),
+        options.label,
+    ]
+
+
+def _find_persons(
+    cohort: _Cohort, columns: Sequence[Column], options: DataOptions, given_schema: TableEncoding | None
+) -> TablePersons:
+    """Return the cohort's persons, by the user's or the schema's column, or else by an id that is recognised."""
+    table = cohort.table
+    column_by_name = {name: Column(name, "unused") for name in table.columns} | {each.name: each for each in columns}
+
+    def may_be_id(name: str) -> bool:
+        if name in (options.label, options.time, options.split_by):
+            return False
+        if name == options.partition_by:  # in federated learning, a client is a site
+            return names_persons(name) and "client" not in name.lower()
+        # A schema that learns from the numbers of wards or products says that they are no ids.
+        return given_schema is None or name not in given_schema.inputs or names_persons(name)
+
+    # A split by time asks how well the model predicts the future of the same shops or devices.
+    candidates = [column_by_name[name] for name in table.columns if may_be_id(name)]
+    column = options.group_by or recognise_id(table, candidates, cohort.labels, only_persons=bool(options.split_by))
+
+    others = [each for each in columns if each.name != column]
+    is_named = bool(options.group_by) and column_by_name[column].why != IDENTIFIER
+    return find_persons(table, column, _list_contents(table, others, options), is_named=is_named)
+
+
+def _omit_trained_persons(division: _Division, persons: Indices) -> _Division:
+    """Return a division of single rows without the test rows whose person also has a training row."""
+    train, validation, test = division.rows
+    untrained = test[~np.isin(persons[test], persons[train])]
+    if len(untrained) == len(test):
+        return division
+    note = f"left out: {len(test) - len(untrained)} test rows of persons who are also in the training data"
+    return division._replace(rows=[train, validation, untrained], notes=[*division.notes, note])
+
+
+def _mark_id(columns: Sequence[Column], name: str) -> list[Column]:
+    """Return the columns with ``name`` as the id, from which the model does not learn."""
+    return [each.to_unused(IDENTIFIER) if each.name == name and each.why != GROUPED else each for each in columns]
+
+
+def _protect_schema(
+    exact: TableEncoding, edited: TableEncoding | None, persons: TablePersons, training: Table, train: Indices
+) -> TableEncoding:
+    """Return a fitted schema without what too few persons share, because models and proposals publish it.
+
+    Args:
+        exact: The schema with all values of the training rows, and their exact means.
+        edited: The user's draft, if the schema was fitted again. The values that the user has listed stay.
+        persons: The cohort's persons.
+        training: The rows for training.
+        train: Their indices in the cohort.
+    """
+    table = persons.table
+    require_frequent_classes(table.name, list_rare_classes(exact, Persons(table, exact, numbers=persons.numbers)))
+    protected = protect_columns(exact, Persons(training, exact, numbers=persons.numbers[train]))
+
+    listed = {column.name for column in edited.columns if column.kind == "category" and column.values} if edited else ()
+    pairs = zip(exact.columns, protected.columns, strict=True)
+    return replace(protected, columns=tuple(old if old.name in listed else new for old, new in pairs))
+
+
+def _rename_small_groups(cohort: _Cohort, persons: Indices) -> _Cohort:
+    """Return the cohort with numbers as the names of sites that have too few persons. Chains and cards name sites."""
+    if cohort.groups is None or cohort.all_groups is None:
+        return cohort
+
+    sizes = Counter(site for site, _ in set(zip(cohort.groups.tolist(), persons.tolist(), strict=True)))
+    small_sites = sorted(site for site, size in sizes.items() if size < FEWEST_PERSONS)
+    names = {site: f"other-{number}" for number, site in enumerate(small_sites, 1)}
+    all_groups = np.array([names.get(site, site) for site in cohort.all_groups.tolist()])
+    return replace(cohort, all_groups=all_groups, groups=all_groups[cohort.included_rows])
 
 
 def _select_cohort(
@@ -670,8 +821,8 @@ def _select_cohort(
         table=table,
         included_rows=included_rows,
         labels=labels,
-        groups=_select(all_groups, included_rows),
-        given_parts=_select(given_parts, included_rows),
+        groups=select(all_groups, included_rows),
+        given_parts=select(given_parts, included_rows),
     )
     return cohort, excluded_columns
 
@@ -691,13 +842,17 @@ def _complete_options(
     return completed_options, warnings
 
 
-def _list_table_notes(cohort: _Cohort, schema: TableEncoding, division: _Division, where: Sequence[str]) -> list[str]:
-    """Return sentences on how a table was read, encoded and divided, and how many rows the criteria left out."""
+def _list_table_notes(
+    cohort: _Cohort, exact_schema: TableEncoding, schema: TableEncoding, division: _Division, where: Sequence[str]
+) -> list[str]:
+    """Return sentences on how a table was read, encoded and divided, and on what the model does not get."""
     notes = [
-        *_describe_table(cohort.eligible_table, cohort.table, schema, cohort.labels),
+        *_describe_table(cohort.eligible_table, cohort.table, exact_schema, cohort.labels),
         *schema.describe_changes(cohort.table),
         *division.notes,
     ]
+    if rare := describe_rare(exact_schema, schema):
+        notes.append(f"shared by too few persons to be in a model: {rare}")
     if where:
         num_ineligible = len(cohort.whole) - len(cohort.eligible_table)
         notes.append(f"left out: {num_ineligible} rows that do not have {' and '.join(where)}")
@@ -710,7 +865,7 @@ def _guess_schema(
     training: Table,
     outcome_schema: TableEncoding,
     options: DataOptions,
-    excluded: Mapping[str, str],
+    columns: Sequence[Column],
 ) -> tuple[TableEncoding, list[str]]:
     """Return the encoding that the cells suggest, fitted to the training rows, and warnings.
 
@@ -720,7 +875,7 @@ def _guess_schema(
         training: The rows for training.
         outcome_schema: The encoding of the label, its time and the criteria's columns, which chose the cohort.
         options: What the user says about the data. Unless this is a draft, a doubtful guess raises DataError.
-        excluded: The columns that the model must not get, each with the reason.
+        columns: What each column but the label holds.
     """
     table = cohort.table
     require_same_spelling(table, outcome_schema.label, cohort.labels)
@@ -728,7 +883,6 @@ def _guess_schema(
         train_rows, *other_rows = division.rows
         require_trained_classes(table, outcome_schema.label, cohort.labels, train_rows, other_rows)
 
-    columns = _guess_columns(table, outcome_schema, options, excluded)
     schema = replace(fit_encoding(outcome_schema.label, columns, training), split_by=options.split_by)
 
     questions = list_questions(cohort.whole, table, schema)
@@ -749,7 +903,7 @@ def _apply_schema(
     origin = "the schema" if options.schema else "the model's first data"
     warnings = compare_with_schema(cohort.table, schema, origin)
     # If the schema was made from these very files, it is no independent reference. So compare them with each other.
-    if warnings and is_fitted_to(schema, training):
+    if warnings and (is_fitted_to(schema, training) or is_protected_fit(schema, training)):
         warnings = compare_files(cohort.table, schema, cohort.labels)
     return schema, warnings + describe_suspected_codes(cohort.table, schema, options.where)
 
@@ -828,38 +982,43 @@ def _guess_columns(
     return list(columns.values())
 
 
-def _divide_table(cohort: _Cohort, options: DataOptions) -> _Division:
-    """Divide the rows by time, by person or at random, and warn if the test results may be too good."""
+def _divide_table(
+    cohort: _Cohort, persons: TablePersons, options: DataOptions, given_schema: TableEncoding | None
+) -> _Division:
+    """Divide the persons by time or at random, and warn if the test results may be too good."""
     table = cohort.table
+    if options.split_by and options.split_by in (options.label, options.time):
+        raise DataError(
+            f"The column {options.split_by!r} of {table.name} is the label; give --split-by another column."
+        )
+
+    times = read_times(table, options.split_by) if options.split_by else None
+    contents = _list_contents(table, given_schema.columns if given_schema else (), options)
+    known_parts = options.division.known_parts
+    rows = divide_table(persons, cohort.labels, cohort.groups, cohort.given_parts, times, known_parts, contents)
+
     notes = []
     warnings = []
-    if options.split_by:
-        rows, periods_note = _divide_periods(table, options, cohort.given_parts)
-        notes.append(periods_note)
+    if times is not None:
+        notes.append(describe_periods(table, options.split_by, times, rows))
         warnings += _describe_late_groups(cohort.groups, rows[0])
-    elif options.group_by:
-        rows = _divide_persons(cohort, options.group_by)
-    else:
-        rows = divide(cohort.labels, cohort.groups, cohort.given_parts)
     if options.time:
         rows = list(map(shuffle_for_survival, rows))
 
-    other_columns = [
-        column for column in table.columns if column not in (options.label, options.time, options.partition_by)
-    ]
-    if options.group_by:
-        persons = number_persons(table, options.group_by)
-        num_train, num_validation, num_test = (len(np.unique(persons[part])) for part in rows)
+    if persons.column:
+        num_train, num_validation, num_test = (len(np.unique(persons.numbers[part])) for part in rows)
         sizes = f"{num_train} in training, {num_validation} in validation, {num_test} in the test"
-        notes.append(f"each {options.group_by} is in one part: {sizes}")
-    else:
-        warnings += describe_repeated_ids(table, other_columns, cohort.labels, train=rows[0], test=rows[2])
+        notes.append(f"each {persons.column} is in one part: {sizes}")
+    if num_unidentified := persons.find_unidentified().sum():
+        notes.append(f"rows without a {persons.column}, which only validate: {num_unidentified}")
+    if persons.num_copies:
+        notes.append(f"copies of another row, which stay in its part: {persons.num_copies}")
 
     has_random_test = not options.split_by and (cohort.given_parts is None or "test" not in cohort.given_parts)
     if has_random_test:
-        # A warning so far is about repeated ids, which means that rows belong to persons.
-        has_groups = bool(options.group_by or warnings) or cohort.groups is not None
-        warnings += describe_time_order(table, other_columns, cohort.labels, has_groups=has_groups)
+        others = [name for name in table.columns if name not in (options.label, options.time, options.partition_by)]
+        has_groups = bool(persons.column) or cohort.groups is not None
+        warnings += describe_time_order(table, others, cohort.labels, has_groups=has_groups)
     return _Division(rows, notes, warnings)
 
 
@@ -879,30 +1038,6 @@ def shuffle_for_survival(rows: Indices) -> Indices:
     return np.random.default_rng(0).permutation(rows)
 
 
-def _divide_periods(table: Table, options: DataOptions, given_parts: Names | None) -> tuple[list[Indices], str]:
-    """Return the rows for training, validation and test from old to new, and a note on the three periods.
-
-    With ``--group-by``, all rows of a person count as being as old as the person's oldest row, so they stay together.
-    """
-    if options.split_by in (options.label, options.time):
-        raise DataError(
-            f"The column {options.split_by!r} of {table.name} is the label; give --split-by another column."
-        )
-
-    times = read_times(table, options.split_by)
-    deciding_times = times
-    if options.group_by:
-        persons = number_persons(table, options.group_by)
-        if given_parts is not None:
-            require_one_part(table, options.group_by, persons, given_parts)
-        earliest_time_by_person = np.full(persons.max() + 1, np.inf)
-        np.minimum.at(earliest_time_by_person, persons, times)
-        deciding_times = earliest_time_by_person[persons]
-
-    rows = divide_by_time(deciding_times, _HELD_BACK_SHARE, given_parts)
-    return rows, describe_periods(table, options.split_by, times, rows)
-
-
 def _choose_grouping(table: Table, user_column: str, schema: TableEncoding | None) -> tuple[str, list[str]]:
     """Return the column whose rows with equal values stay in one part, or an empty text; and a list of warnings.
 
@@ -912,6 +1047,10 @@ def _choose_grouping(table: Table, user_column: str, schema: TableEncoding | Non
     schema_column = "" if schema is None else schema.group_by
     if not schema_column or user_column == schema_column:
         return user_column, []
+
+    if schema is not None and any(column.why == IDENTIFIER for column in schema.columns):
+        # Another party's table may have other ids, which are recognised in the same way.
+        return user_column or (schema_column if schema_column in table.columns else ""), []
 
     origin = f"The encoding was made with --group-by {schema_column!r}"
     if user_column:
@@ -993,26 +1132,6 @@ def _list_excluded(table: Table, label: str, data_options: DataOptions, schema: 
     }
 
 
-def _divide_persons(cohort: _Cohort, column: str) -> list[Indices]:
-    """Return the rows of each part like :func:`divide`, but divide the values of ``column`` instead of rows."""
-    persons = number_persons(cohort.table, column)
-    if cohort.given_parts is not None:
-        require_one_part(cohort.table, column, persons, cohort.given_parts)
-
-    representatives = find_representatives(persons, cohort.labels)
-    given_parts = _select(cohort.given_parts, representatives)
-    num_free = len(representatives) if given_parts is None else int(np.count_nonzero(given_parts == "train"))
-    if int(num_free * _HELD_BACK_SHARE) == 0:  # validation and test would be empty
-        raise DataError(
-            f"The column {column!r} of {cohort.table.name} has {num_free} different values to divide, too few to "
-            "train, validate and test; give --group-by a column with at least 5."
-        )
-
-    return list_rows(
-        persons, divide(cohort.labels[representatives], _select(cohort.groups, representatives), given_parts)
-    )
-
-
 def read_schema(path: Path, *, is_draft: bool = False) -> TableEncoding:
     """Return the encoding in a file that ``flobc data describe`` wrote. A draft will be fitted again.
 
@@ -1047,7 +1166,7 @@ def build_splits(parts: Sequence[Examples], rows: Sequence[Indices], groups: Nam
         rows: The indices of each part's examples in ``groups``.
         groups: The sites of all examples, or None if there are no sites.
     """
-    train, validation, test = (_select(groups, part) for part in rows)
+    train, validation, test = (select(groups, part) for part in rows)
     return Splits(*parts, groups=train, validation_groups=validation, test_groups=test)
 
 
@@ -1159,7 +1278,7 @@ def split_table(
         persons = number_persons(table, data_options.group_by)
         representatives = find_representatives(persons, labels)
         persons_by_party = assign_indices(
-            labels[representatives], parties, scheme, seed, _select(groups, representatives)
+            labels[representatives], parties, scheme, seed, select(groups, representatives)
         )
         shards = list_rows(persons, persons_by_party)
     else:
@@ -1177,53 +1296,15 @@ def split_table(
     return manifest
 
 
-def divide(labels: npt.NDArray[Any], groups: Names | None = None, given: Names | None = None) -> list[Indices]:
-    """Return the rows for training, validation and test. Each class of each group is represented evenly.
-
-    Args:
-        labels: The label of each row, of shape (N,) or (N, ...).
-        groups: The site of each row, if there are sites.
-        given: The part to which each row belongs already: ``train``, ``validation`` or ``test``. Parts without a row
-            are taken from ``train``.
-
-    Raises:
-        DataError: There are too few rows.
-    """
-    # A stratum is one class at one site.
-    classes = find_classes(labels)
-    strata = np.zeros(len(labels), dtype=np.int64) if classes is None else classes
-    if groups is not None:
-        _, group_numbers = np.unique(groups, return_inverse=True)
-        strata = strata + (strata.max() + 1) * group_numbers
-
-    prescribed_rows = {}
-    free_rows = np.arange(len(labels))
-    for part in ("validation", "test"):
-        if given is not None and part in given:
-            prescribed_rows[part] = np.flatnonzero(given == part)
-            free_rows = np.setdiff1d(free_rows, prescribed_rows[part])
-
-    num_held_back = int(len(free_rows) * _HELD_BACK_SHARE)
-    if num_held_back == 0:
-        raise DataError(
-            f"{len(free_rows)} examples are too few to train, validate and test; give hundreds, at least 5."
-        )
-
-    # ``split_stratified`` divides examples. With row numbers as their features, its parts tell which rows they got.
-    sizes = [0 if part in prescribed_rows else num_held_back for part in ("validation", "test")]
-    parts = split_stratified(Examples(free_rows, strata[free_rows]), (len(free_rows) - sum(sizes), *sizes))
-    train, validation, test = (np.sort(np.asarray(part.features)) for part in parts)
-    return [train, prescribed_rows.get("validation", validation), prescribed_rows.get("test", test)]
-
-
-def _load_arrays(name: str, files: Sequence[Path], model_encoding: Mapping[str, Any] | None) -> LoadedData:
+def _load_arrays(name: str, files: Sequence[Path], data_options: DataOptions) -> LoadedData:
     """Load, divide and standardise ``.npz`` files. Their features are rows of numbers, or images.
 
     Args:
         name: The name of the data, for messages.
         files: Files as ``flobc data split`` writes them. If there are several, each is a site.
-        model_encoding: An existing model's encoding, or None to compute one from the training examples.
+        data_options: Has an existing model's encoding. Without it, one is computed from the training examples.
     """
+    model_encoding = data_options.encoding
     parts = [read_examples(file) for file in files]
     # Named features have no single shape, and are refused.
     shapes = {None if isinstance(part.features, Mapping) else part.features.shape[1:] for part in parts}
@@ -1236,19 +1317,32 @@ def _load_arrays(name: str, files: Sequence[Path], model_encoding: Mapping[str, 
     if values.ndim == 3:  # images without channels
         values = values[:, None]
     groups = np.repeat([file.stem for file in files], [len(part) for part in parts]) if len(files) > 1 else None
-    rows = divide(examples.labels, groups)
+
+    persons = (
+        np.arange(len(values)) if data_options.division.divides_rows else number_array_copies([values, examples.labels])
+    )
+    if groups is not None:
+        require_no_copied_file(groups.tolist(), persons)
+    contents = (row.tobytes() + label.tobytes() for row, label in zip(values, examples.labels, strict=True))
+    rows, known_parts = divide_examples(
+        contents, persons, examples.labels, groups, None, data_options.division.known_parts
+    )
 
     if model_encoding is not None:
         model_shape = model_encoding["shape"]
         if list(values.shape[1:]) != model_shape or "mean" not in model_encoding:
             raise DataError(f"{name} has examples of shape {values.shape[1:]}, but the model needs {model_shape}.")
         labels = _encode_labels_for_model(name, examples.labels, model_encoding)
-        return _standardise(name, Examples(values, labels), dict(model_encoding), rows, groups)
+        return replace(
+            _standardise(name, Examples(values, labels), dict(model_encoding), rows, groups), parts=known_parts
+        )
 
     train_rows = rows[0]
-    feature_encoding = _fit_mean_and_scale(values[train_rows])
-    labels, label_encoding = _encode_targets(examples.labels, train_rows)
-    return _standardise(name, Examples(values, labels), feature_encoding | label_encoding, rows, groups)
+    training_persons = None if data_options.is_exact else persons[train_rows]
+    feature_encoding = _fit_mean_and_scale(values[train_rows], training_persons)
+    labels, label_encoding = _encode_targets(examples.labels, train_rows, training_persons)
+    data = _standardise(name, Examples(values, labels), feature_encoding | label_encoding, rows, groups)
+    return replace(data, parts=known_parts)
 
 
 def _encode_labels_for_model(name: str, labels: npt.NDArray[Any], encoding: Mapping[str, Any]) -> npt.NDArray[Any]:
@@ -1261,8 +1355,15 @@ def _encode_labels_for_model(name: str, labels: npt.NDArray[Any], encoding: Mapp
     return targets
 
 
-def _fit_mean_and_scale(train_features: npt.NDArray[Any]) -> dict[str, Any]:
-    """Return the mean and standard deviation of features as JSON data: per column of rows, or one for all pixels."""
+def _fit_mean_and_scale(train_features: npt.NDArray[Any], persons: Indices | None) -> dict[str, Any]:
+    """Return the mean and standard deviation of features as JSON data: per column of rows, or one for all pixels.
+
+    With the ``persons`` of the rows, those of a column reveal none of them.
+    """
+    if persons is not None and train_features.ndim == 2:
+        moments = [protect_moments(column.astype(np.float64), persons) for column in train_features.T]
+        return {"mean": [mean for mean, _ in moments], "scale": [scale for _, scale in moments]}
+
     axis = 0 if train_features.ndim == 2 else None
     values = train_features.astype(np.float64)
     mean = np.round(values.mean(axis), 6)
@@ -1288,10 +1389,13 @@ def number_classes(name: str, found: npt.NDArray[np.str_], classes: Sequence[str
     return np.array([classes.index(each) for each in names.tolist()], np.int64)[places].reshape(found.shape)
 
 
-def _encode_targets(labels: npt.NDArray[Any], training: Indices) -> tuple[npt.NDArray[Any], dict[str, Any]]:
+def _encode_targets(
+    labels: npt.NDArray[Any], training: Indices, persons: Indices | None
+) -> tuple[npt.NDArray[Any], dict[str, Any]]:
     """Return class numbers with the names of the classes, or standardised targets with their mean and scale.
 
-    Whole numbers are classes if most of them occur at least twice.
+    Whole numbers are classes if most of them occur at least twice. With the ``persons`` of the training rows, mean and
+    scale reveal none of them.
     """
     values, places = np.unique(labels, return_inverse=True)
     if labels.dtype.kind == "i" and 2 * len(values) <= len(labels):
@@ -1299,6 +1403,8 @@ def _encode_targets(labels: npt.NDArray[Any], training: Indices) -> tuple[npt.ND
 
     targets = labels[training].astype(np.float64)
     mean, scale = (float(f"{value:.6g}") for value in (targets.mean(), targets.std()))
+    if persons is not None:
+        mean, scale = protect_moments(targets.ravel(), np.repeat(persons, targets[0].size))
     scale = scale or 1.0
     return ((labels - mean) / scale).astype(np.float32), {"target": [mean, scale]}
 
@@ -1353,7 +1459,6 @@ def _load_pictures(path: Path, pictures: Sequence[ImageFile], data_options: Data
         require_same_classes(pictures)
     labels = number_classes(name, np.array([picture.label for picture in pictures]), classes)
     sites = np.array([picture.site for picture in pictures]) if pictures[0].site else None
-    rows = divide(labels, sites, given=np.array([PARTS.get(picture.part, "train") for picture in pictures]))
 
     headers = [image_decoding.measure(picture.source, picture.name) for picture in pictures]
     size = data_options.size or image_decoding.choose_size([min(header.size) for header in headers], _LARGEST_IMAGE)
@@ -1367,6 +1472,8 @@ def _load_pictures(path: Path, pictures: Sequence[ImageFile], data_options: Data
 
     # A pretrained model brings its own conversion of images. For any other model, the pixels are standardised here.
     inputs = pretrained_images.open_images(pictures, data_options.encode_picture or standardise)
+    rows, parts = _divide_pictures(name, pictures, inputs.checksums, labels, data_options)
+
     encoding: dict[str, Any] = {"format": ARRAYS, "shape": list(inputs.row_shape)}
     if data_options.encode_picture is None:
         fits_in_memory = np.prod(inputs.shape) <= _PIXELS_IN_MEMORY
@@ -1380,4 +1487,25 @@ def _load_pictures(path: Path, pictures: Sequence[ImageFile], data_options: Data
         _describe_arrays(name, len(pictures), encoding),
         *image_decoding.describe_changes(headers, inputs.row_shape),
     )
-    return LoadedData(build_splits([examples[part] for part in rows], rows, sites), encoding, notes, warnings)
+    return LoadedData(
+        build_splits([examples[part] for part in rows], rows, sites), encoding, notes, warnings, parts=parts
+    )
+
+
+def _divide_pictures(
+    name: str, pictures: Sequence[ImageFile], checksums: npt.NDArray[np.uint8], labels: Indices, options: DataOptions
+) -> tuple[list[Indices], KnownParts]:
+    """Return the images of each part, and the parts by key. Copies, which have equal ``checksums``, stay together."""
+    persons = np.arange(len(pictures)) if options.division.divides_rows else number_copies(map(bytes, checksums))
+    sites = np.array([picture.site for picture in pictures]) if pictures[0].site else None
+    if sites is not None:
+        require_no_copied_file(sites.tolist(), persons)
+
+    given_parts = np.array([PARTS.get(picture.part, "train") for picture in pictures])
+    divided = divide_examples(map(bytes, checksums), persons, labels, sites, given_parts, options.division.known_parts)
+    if options.encoding is None and not options.is_exact:
+        sizes = Counter(
+            label for label, _ in set(zip((each.label for each in pictures), persons.tolist(), strict=True))
+        )
+        require_frequent_classes(name, sorted(label for label, size in sizes.items() if size < FEWEST_PERSONS))
+    return divided

@@ -5,6 +5,7 @@ better than they will be for new persons. "Person" stands for whatever has sever
 """
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Any
 
@@ -12,9 +13,18 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError
-from flobc.learning.data.column_encoding import FEW_GAPS, FREE_TEXT, GROUPED, Column, normalise, parse_numbers
+from flobc.learning.data.column_encoding import (
+    FEW_GAPS,
+    FREE_TEXT,
+    GROUPING,
+    Column,
+    map_cells,
+    normalise,
+    parse_numbers,
+)
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.export_conventions import MISSING, split_words
+from flobc.learning.task_api.copies import number_equal
 from flobc.learning.task_api.task import Indices
 
 _PERSON = "patient|subject|participant|person|user|customer|client|member|speaker|student|employee|donor"
@@ -29,6 +39,10 @@ _FEWEST_UNNAMED = 20
 """The less a column's name says, the more values it needs. With fewer, it is most likely a category."""
 _REPEATED = 0.05
 """A smaller share of repeated rows hardly changes the results."""
+_MAX_GAPS = 0.5
+"""A column with more gaps than this is no id."""
+_MAX_SHARE = 0.1
+"""Texts are no names if more than this share of the rows has the same one."""
 _SURPRISE = 20
 """The label follows from a column only if at least this many rows would have another label by chance."""
 _JUMPS = 0.1
@@ -54,6 +68,21 @@ def number_persons(table: Table, column: str) -> Indices:
     return persons
 
 
+def read_ids(table: Table, column: str) -> list[str]:
+    """Return each row's id in one spelling, so that ``007``, ``7`` and ``7.0`` are equal. A missing one is empty."""
+
+    def read(cell: str) -> str:
+        plain = normalise(cell).casefold().removesuffix(".0")
+        return plain.lstrip("0") or "0" if plain.isdecimal() else plain
+
+    return map_cells(table.columns[column], read)
+
+
+def number_ids(table: Table, column: str) -> Indices:
+    """Like :func:`number_persons`, for a column that was recognised. A row without an id counts as one person."""
+    return number_equal(each or row for row, each in enumerate(read_ids(table, column)))
+
+
 def find_representatives(persons: Indices, labels: npt.NDArray[Any]) -> Indices:
     """Return one row for each person: with classes one of the person's rarest class, otherwise the first.
 
@@ -63,9 +92,15 @@ def find_representatives(persons: Indices, labels: npt.NDArray[Any]) -> Indices:
         persons: The person of each row, numbered from 0, of shape (N,).
         labels: Class numbers or targets, of shape (N,).
     """
-    frequency = np.bincount(labels)[labels] if labels.dtype.kind == "i" else np.zeros(len(labels))
+    has_classes = labels.dtype.kind == "i" and labels.ndim == 1
+    frequency = _count_equal(labels) if has_classes else np.zeros(len(labels))
     order = np.argsort(frequency, kind="stable")
     return order[np.unique(persons[order], return_index=True)[1]]
+
+
+def _count_equal(labels: Indices) -> Indices:
+    _, places, counts = np.unique(labels, return_inverse=True, return_counts=True)
+    return counts[places]
 
 
 def list_rows(persons: Indices, parts: Iterable[Indices]) -> list[Indices]:
@@ -95,33 +130,69 @@ def require_one_part(table: Table, column: str, persons: Indices, given: npt.NDA
         )
 
 
-def describe_repeated_ids(
-    table: Table, columns: Iterable[str], labels: npt.NDArray[Any], train: Indices, test: Indices
-) -> list[str]:
-    """Return a warning for each column that looks like an id, and has values in both training and test rows.
+def recognise_id(
+    table: Table, columns: Sequence[Column], labels: npt.NDArray[Any], *, only_persons: bool = False
+) -> str:
+    """Return the name of the column by which rows belong together, or an empty text.
+
+    A column whose name means persons decides, even if no value repeats. Otherwise a repeating id is chosen: one without
+    gaps, and then the one with the most values, because those with fewer are more likely doctors or wards.
 
     Args:
         table: The rows.
-        columns: The names of the columns to examine.
-        labels: Class numbers or targets, of shape (N,).
-        train: The rows for training.
-        test: The rows for the test.
+        columns: The candidates, with the reasons why they are unused.
+        labels: Class numbers or targets, of shape (N,). A column that decides the class may be an id.
+        only_persons: Whether to ignore the ids of shops, devices and the like.
     """
-    warnings = []
-    for name in columns:
-        cells = table.columns[name]
-        if not _is_repeated_id(table, name, labels):
-            continue
+    named = {}
+    repeating = {}
+    for column in columns:
+        name = column.name
+        if names_persons(name):
+            if num_values := _count_persons(table, name, labels):
+                named[name] = num_values
+        elif not only_persons and (_is_repeated_id(table, name, labels) or _has_repeated_names(table, column)):
+            ids = set(read_ids(table, name))
+            repeating[name] = ("" not in ids, len(ids))
 
-        training_values = {cells[row] for row in train.tolist() if cells[row].lower() not in MISSING}
-        share = sum(cells[row] in training_values for row in test.tolist()) / len(test)
-        if share >= _REPEATED:
-            warnings.append(
-                f"The column {name!r} of {table.name} looks like an id, and {share:.0%} of the test rows have a value "
-                "that is also in the training data. The test results may be far better than for new persons; keep "
-                f"each one's rows together with --group-by {name!r}."
-            )
-    return warnings
+    if named:
+        return min(named, key=named.__getitem__)
+    return max(repeating, key=repeating.__getitem__, default="")
+
+
+def names_persons(name: str) -> bool:
+    """Return whether a column's name means persons, such as ``patient_id`` or ``subject``."""
+    return _PERSON_NAME.fullmatch(split_words(name)) is not None
+
+
+def _count_persons(table: Table, name: str, labels: npt.NDArray[Any]) -> int:
+    """Return the number of ids in a column whose name means persons, or 0 if it holds something else."""
+    ids = read_ids(table, name)
+    values = sorted(set(ids) - {""})
+    if len(values) < _FEWEST_PERSONS or ids.count("") > _MAX_GAPS * len(ids):
+        return 0
+
+    # Each party may number its rows from 1. Then only the labels can show that equal numbers are one person.
+    numbers = parse_numbers(values)
+    is_counter = numbers.min() <= 1 and numbers.max() <= len(values) and len(set(table.files)) > 1
+    if is_counter and len(set(zip(table.files, ids, strict=True))) == len(ids):
+        return len(values) if _decides_label(ids, values, numbers, labels) else 0
+    return len(values)
+
+
+def _has_repeated_names(table: Table, column: Column) -> bool:
+    """Return whether a column has names or codes that are too many for categories, and that repeat."""
+    if column.kind not in ("category", "unused"):
+        return False
+    if column.why != FREE_TEXT and not _ID_OR_NAME.fullmatch(split_words(column.name)):
+        return False
+
+    counts = Counter(read_ids(table, column.name))
+    if "" in counts or len(counts) < _FEWEST_UNNAMED:
+        return False
+    are_numbers = not np.isnan(parse_numbers(list(counts), table.decimal)).any()  # such as the number of a visit
+    is_repeated = len(counts) <= (1 - _REPEATED) * counts.total()
+    return is_repeated and not are_numbers and max(counts.values()) <= _MAX_SHARE * len(table)
 
 
 def find_person_column(table: Table, columns: Sequence[Column], labels: npt.NDArray[Any]) -> str:
@@ -138,7 +209,7 @@ def find_person_column(table: Table, columns: Sequence[Column], labels: npt.NDAr
     """
     value_counts = {column: len(set(table.columns[column.name])) for column in columns if column.name in table.columns}
     named_columns = [
-        column for column, size in value_counts.items() if column.why == GROUPED or _names_persons(column.name, size)
+        column for column, size in value_counts.items() if column.why in GROUPING or _names_persons(column.name, size)
     ]
     if named_columns:
         return min(named_columns, key=value_counts.__getitem__).name
@@ -167,7 +238,7 @@ def _names_persons(name: str, different: int) -> bool:
 def _is_repeated_id(table: Table, name: str, labels: npt.NDArray[Any]) -> bool:
     """Return whether a column has many values, some of which repeat, and is named like an id or decides the label."""
     words = split_words(name)
-    is_person = _PERSON_NAME.fullmatch(words) is not None
+    is_person = names_persons(name)
     is_named = is_person or _ID_NAME.fullmatch(words) is not None
     if is_person:
         min_values = _FEWEST_PERSONS
@@ -178,12 +249,12 @@ def _is_repeated_id(table: Table, name: str, labels: npt.NDArray[Any]) -> bool:
 
     cells = table.columns[name]
     values = sorted(set(cells))
-    if len(values) < min_values:
+    if len(values) < min_values or sum(map_cells(cells, lambda cell: not normalise(cell))) > _MAX_GAPS * len(cells):
         return False
 
     # Counted per file, because each party may number its rows from 1.
-    num_different = len(set(zip(table.files, cells, strict=True)))
-    if num_different > (1 - _REPEATED) * len(cells):
+    filled = [(file, cell) for file, cell in zip(table.files, cells, strict=True) if normalise(cell)]
+    if len(set(filled)) > (1 - _REPEATED) * len(filled):
         return False
     return is_named or _decides_label(cells, values, parse_numbers(values, table.decimal), labels)
 

@@ -9,9 +9,11 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import UsageError
+from flobc.learning.data.disclosure import FEWEST_PERSONS
+from flobc.learning.data.division import DividingTask
 from flobc.learning.data.partitioning import list_members
 from flobc.learning.task_api.calls import is_stateful, measure
-from flobc.learning.task_api.capabilities import SegmentingTask, has_capability
+from flobc.learning.task_api.capabilities import SegmentingTask, has_capability, has_members
 from flobc.learning.task_api.task import Examples, Indices, Splits, Task, TrainSettings, Vector
 
 ALONE_FACTOR = 3
@@ -75,6 +77,30 @@ def measure_sites(
         {"site": name, "examples": _count(test, rows), **_measure_site(task, vector, test[rows], undefined)}
         for name, rows in zip(names.tolist(), list_members(members), strict=True)
     ]
+
+
+def omit_small_sites(
+    rows: Sequence[dict[str, Any]], task: Task, sites: npt.NDArray[np.str_] | None
+) -> list[dict[str, Any]]:
+    """Return the rows of :func:`measure_sites` that may be handed on: those of sites with enough tested persons.
+
+    The omitted sites together have enough persons too, because their results follow from the others and the total.
+
+    Args:
+        rows: A row for each site.
+        task: The task, which may know the persons of its test examples. Otherwise each example is one.
+        sites: The site of each test example, of shape (N,).
+    """
+    sizes = {row["site"]: row["examples"] for row in rows}
+    persons = task.get_division().test_persons if has_members(task, DividingTask) else None
+    if persons is not None and sites is not None:
+        sizes = {site: len(np.unique(persons[sites == site])) for site in sizes}
+
+    num_omitted = 0
+    for site in sorted(sizes, key=sizes.__getitem__):
+        if sizes[site] < FEWEST_PERSONS or 0 < num_omitted < FEWEST_PERSONS:
+            num_omitted += sizes.pop(site)
+    return [row for row in rows if row["site"] in sizes]
 
 
 def measure_scripts(task: Task, vector: Vector, nodes: Examples) -> list[dict[str, Any]]:

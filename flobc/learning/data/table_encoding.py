@@ -19,7 +19,7 @@ from flobc.errors import DataError
 from flobc.learning.data.column_encoding import (
     CODES,
     FREE_TEXT,
-    GROUPED,
+    GROUPING,
     Column,
     Kind,
     count_changes,
@@ -128,7 +128,7 @@ class TableEncoding:
     @property
     def group_by(self) -> str:
         """The name of the column whose rows with one value stay in one part, or an empty text."""
-        return next((column.name for column in self.columns if column.why == GROUPED), "")
+        return next((column.name for column in self.columns if column.why in GROUPING), "")
 
     def encode(self, table: Table) -> npt.NDArray[Any]:
         """Return the inputs of the model. Columns are found by name, so their order does not matter.

@@ -5,6 +5,7 @@ Copies are found by their contents. But a table with few values repeats rows by 
 training example about as often as a training example equals another one, so only a clear excess counts.
 """
 
+import hashlib
 import math
 from collections import Counter
 from collections.abc import Hashable, Iterator, Mapping, Sequence
@@ -15,17 +16,19 @@ from typing import Any
 import numpy as np
 
 from flobc.errors import DataError
+from flobc.learning.task_api.copies import number_array_copies
 from flobc.learning.task_api.dataset_items import locate_item
 from flobc.learning.task_api.dataset_seeds import restoring_defaults
 from flobc.learning.task_api.graph_masks import MASKS, find_mask
 from flobc.learning.task_api.lazy_array import LazyArray
-from flobc.learning.task_api.task import DatasetExamples, Examples, Splits, list_arrays
+from flobc.learning.task_api.task import DatasetExamples, Examples, Indices, Splits, list_arrays
 
 _MAX_ROWS = 200_000
 _MAX_ARRAY_BYTES = 1 << 28
 _MAX_ITEMS = 2048
 _MAX_ITEM_BYTES = 1 << 25
 """Contents are compared for at most this much of each part of arrays, or of a dataset: about a second of reading."""
+_DIGESTED_ITEMS = 64
 _DEVIATIONS = 5
 """This many standard deviations, because repeated rows come in clusters, and an alarm must not come by chance."""
 _EFFECTS = {"test": "the test metrics are too good", "validation": "validators reward a model that memorises them"}
@@ -38,11 +41,13 @@ class _Keys:
     Attributes:
         places: Where each example is: in memory, in a file, or in a dataset.
         contents: A hash of each example's inputs and label.
-        nodes: For graphs with masks, instead of the other two: the graph's hash and the number of each node.
+        rows: The number of the example that each of these hashes belongs to.
+        nodes: For graphs with masks, instead of the others: the graph's hash and the number of each node.
     """
 
     places: list[Hashable] = field(default_factory=list)
     contents: list[Hashable] = field(default_factory=list)
+    rows: list[int] = field(default_factory=list)
     nodes: list[Hashable] = field(default_factory=list)
 
 
@@ -72,6 +77,63 @@ def describe_overlap(splits: Splits) -> list[str]:
                 "training data."
             )
     return sentences
+
+
+def find_untrained(splits: Splits) -> Indices:
+    """Return the test examples that are no training examples. If some are, but not all can be found, return none."""
+    trained = _read_keys(splits.train)
+    tested = _read_keys(splits.test)
+    all_rows = np.arange(len(splits.test))
+    if _count_shared(trained.nodes, tested.nodes):
+        return all_rows[:0]
+
+    places = set(trained.places)
+    shared_rows = [row for row, place in enumerate(tested.places) if place in places]
+    is_complete = (len(trained.contents), len(tested.contents)) == (len(splits.train), len(splits.test))
+    if count_copies(trained.contents, tested.contents) or (is_complete and _are_copies(splits, trained, tested)):
+        contents = set(trained.contents)
+        shared_rows += [row for row, content in zip(tested.rows, tested.contents, strict=True) if content in contents]
+    return all_rows[:0] if shared_rows and not is_complete else np.setdiff1d(all_rows, np.array(shared_rows, np.int64))
+
+
+def _are_copies(splits: Splits, trained: _Keys, tested: _Keys) -> bool:
+    """Return whether equal examples are copies although training examples repeat too, as after oversampling."""
+    if not _count_shared(trained.contents, tested.contents):
+        return False
+
+    parts = [_read_arrays(part) for part in (splits.train, splits.test)]
+    if not all(parts) or [array.shape[1:] for array in parts[0]] != [array.shape[1:] for array in parts[1]]:
+        return False
+    copies = number_array_copies([np.concatenate(arrays) for arrays in zip(*parts, strict=True)])
+    return len(np.unique(copies)) < len(copies)
+
+
+def _read_arrays(examples: Examples) -> list[Any]:
+    """Return the inputs and the labels of a part that was small enough to compare; nothing if they are no arrays."""
+    try:
+        features = examples.read_features() if isinstance(examples, DatasetExamples) else examples.features
+        return [*(_get_stored(array) for _, array in list_arrays(features)), examples.labels]
+    except DataError, TypeError, ValueError, RuntimeError:  # graphs, or examples of different sizes
+        return []
+
+
+def compute_part_digest(examples: Examples) -> str:
+    """Return a digest that changes with a part's examples. Of a dataset, it covers all indices and a few items."""
+    hasher = hashlib.sha256()
+    if not isinstance(examples, DatasetExamples):
+        for array in (*(array for _, array in list_arrays(examples.features)), examples.labels):
+            stored = array.checksums if isinstance(array, LazyArray) else array
+            for start in range(0, len(stored), _DIGESTED_ITEMS):  # in pieces, because the array may be a large file
+                hasher.update(stored[start : start + _DIGESTED_ITEMS].tobytes())
+        return hasher.hexdigest()
+
+    indices = examples.indices.tolist()
+    hasher.update(np.array([locate_item(examples.dataset, index)[1] for index in indices], np.int64).tobytes())
+    with restoring_defaults(), suppress(DataError):  # training reports an example that cannot be read
+        for index in indices[:: 1 + len(indices) // _DIGESTED_ITEMS]:
+            for piece in iterate_bytes(examples.read(index)):
+                hasher.update(piece)
+    return hasher.hexdigest()
 
 
 def _count_shared(trained: Sequence[Hashable], held_out: Sequence[Hashable]) -> int:
@@ -115,11 +177,11 @@ def _read_keys(examples: Examples) -> _Keys:
 
     # Rows in files have no address, and all rows of a broadcast array have the same one.
     if any(isinstance(array, LazyArray) for array in features) or not arrays[0].strides[0]:
-        return _Keys(contents=contents)
+        return _Keys(contents=contents, rows=list(range(num_rows)))
     address = arrays[0].ctypes.data
     stride = arrays[0].strides[0]
     places: list[Hashable] = [(address + row * stride, content) for row, content in enumerate(contents)]
-    return _Keys(places, contents)
+    return _Keys(places, contents, list(range(num_rows)))
 
 
 def _get_stored(array: Any) -> Any:
@@ -150,6 +212,7 @@ def _read_dataset(examples: DatasetExamples) -> _Keys:
             mask = find_mask(inputs, labels, examples.part)
             if mask is None:
                 keys.contents.append(content_hash)
+                keys.rows.append(int(row))
             else:
                 keys.places.clear()  # the parts may share a graph, if its masks separate them
                 keys.nodes += [(content_hash, node) for node in np.flatnonzero(mask).tolist()]

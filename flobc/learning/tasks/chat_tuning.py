@@ -166,7 +166,7 @@ class ChatTask(DataTask):
     def _load_splits(self, source: DataSource) -> Splits:
         """Load and tokenize the chats, and remember the person of each and the notes about the data."""
         path = resolve(self._options.path, source.directory)
-        data = load_own(path, build_data_options(self._options, source.directory))
+        data = load_own(path, replace(build_data_options(self._options, source.directory), division=self._division))
         if data.encoding["format"] != CHATS:
             raise DataError(f"{path} holds no chats, but the model learns from them; give it .jsonl files.")
 
@@ -185,6 +185,7 @@ class ChatTask(DataTask):
         part_numbers = np.repeat(range(len(parts)), list(map(len, parts)))[encoded.kept]
         rows = [np.flatnonzero(part_numbers == number) for number in range(len(parts))]
         self._persons = tuple(np.concatenate(data.persons)[encoded.kept][part_rows] for part_rows in rows)
+        self._division = replace(self._division, parts=data.parts, test_persons=self._persons[-1])
         site_names: list[Any] = [splits.groups, splits.validation_groups, splits.test_groups]
         groups = None if splits.groups is None else np.concatenate(site_names)[encoded.kept]
         return build_splits([encoded.examples[part_rows] for part_rows in rows], rows, groups)

@@ -9,6 +9,7 @@ encodes its data in another way cannot start, and an exported model says itself 
 
 import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -20,6 +21,7 @@ from torch import nn
 
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.chats import CHATS
+from flobc.learning.data.division import Division
 from flobc.learning.data.loader import (
     TABLES,
     UNBALANCED,
@@ -55,7 +57,15 @@ from flobc.learning.frameworks.pytorch.objectives import OBJECTIVES, Objective
 from flobc.learning.frameworks.pytorch.reported_metrics import R2, Array, Metrics, Scorer
 from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.task_api.capabilities import Suggestions
-from flobc.learning.task_api.task import DataSource, Examples, ModelInfo, Splits, Vector, concatenate
+from flobc.learning.task_api.task import (
+    DataSource,
+    Examples,
+    ModelInfo,
+    Splits,
+    Vector,
+    compute_tensor_digest,
+    concatenate,
+)
 from flobc.learning.tasks.default_training import (
     HIDDEN,
     IMAGE_LEARNING_RATE,
@@ -103,6 +113,8 @@ class DataTask(TorchTask):
 
         self._pretrained: PretrainedModel | None = None
         self._kept_encoding: Mapping[str, Any] | None = None  # an encoding that is not derived from the data
+        self._expected_digest = b""
+        self._division = Division()
         self._options = options
         self._data: LoadedData | None = None
         self._table: tuple[Path, DataOptions] | None = None
@@ -156,12 +168,15 @@ class DataTask(TorchTask):
                 assert self._data is not None
                 encoding = self._data.encoding
 
-            full_encoding = {**encoding, "model": self._choose_model(encoding)}
-            if is_pretrained(self._options.model):
-                full_encoding["tune"] = self._options.tune or TUNINGS[0]
-                if self._options.size:
-                    full_encoding["image_size"] = int(self._options.size)
-            return full_encoding
+            return self._add_model(encoding)
+
+    def _add_model(self, encoding: Mapping[str, Any]) -> dict[str, Any]:
+        full_encoding = {**encoding, "model": self._choose_model(encoding)}
+        if is_pretrained(self._options.model):
+            full_encoding["tune"] = self._options.tune or TUNINGS[0]
+            if self._options.size:
+                full_encoding["image_size"] = int(self._options.size)
+        return full_encoding
 
     def get_chain_metric(self) -> ChainMetric:
         """Return the first metric of :func:`choose_metrics`, for which the encoding suffices."""
@@ -173,6 +188,33 @@ class DataTask(TorchTask):
     def keep_encoding(self, encoding: Mapping[str, Any]) -> None:
         """Use an earlier result of :meth:`get_encoding`, instead of deriving one from the data."""
         self._kept_encoding = encoding
+
+    def keep_division(self, division: Division) -> None:
+        """Continue an earlier division. Call this before the data is loaded."""
+        self._division = division
+
+    def get_division(self) -> Division:
+        """Return the division, with the parts of the data if that is loaded."""
+        return self._division
+
+    def expect_encoding(self, digest: bytes) -> None:
+        """Derive the encoding and the division of FLoBC 3.0, if only that gives a chain's tensor ``encoding``."""
+        self._expected_digest = digest
+
+    def _load_for_chain(self, path: Path, options: DataOptions) -> tuple[LoadedData, DataOptions]:
+        """Return the data as the task's chain has read it, and the options with which it did."""
+        if not self._expected_digest or options.encoding is not None or options.schema is not None:
+            return load_own(path, options), options
+
+        # The nodes of a system store no encoding, so only its digest in the genesis tells how they have derived it.
+        earlier_options = replace(options, is_exact=True, division=Division(divides_rows=True))
+        for candidate in (options, earlier_options):
+            with suppress(DataError):
+                data = load_own(path, candidate)
+                contents = format_encoding(self._add_model(data.encoding))
+                if compute_tensor_digest("uint8", (len(contents),), contents) == self._expected_digest:
+                    return data, candidate
+        return load_own(path, options), options
 
     def _find_known(self, source: DataSource) -> Mapping[str, Any] | None:
         """Return the encoding that was kept or that the model to start from has, or None."""
@@ -254,13 +296,14 @@ class DataTask(TorchTask):
     def _load_splits(self, source: DataSource) -> Splits:
         """Load and encode the user's data. Also choose the loss and metrics that fit it, and collect notes."""
         options = self._options
-        data_options = replace(build_data_options(options, source.directory), encoding=self._find_known(source))
+        data_options = build_data_options(options, source.directory)
+        data_options = replace(data_options, encoding=self._find_known(source), division=self._division)
         pretrained = self._find_pretrained(source)
         if pretrained is not None:
             data_options = replace(data_options, encode_picture=pretrained.encode_picture)
 
         path = resolve(options.path, source.directory)
-        data = load_own(path, data_options)
+        data, data_options = self._load_for_chain(path, data_options)
         if data.encoding["format"] == CHATS:
             raise UsageError(f"{path.name} holds chats; add kind={CHAT_KIND} to the task's name, or use --data.")
         self._choose_model(data.encoding)  # refuses a model that cannot read this data
@@ -273,6 +316,8 @@ class DataTask(TorchTask):
                     logger.warning("%s", warning)
 
             self._data = replace(data, training=None, rows=None)
+            test_persons = data.persons[-1] if data.persons else None
+            self._division = replace(data_options.division, parts=data.parts, test_persons=test_persons)
             self._table = None if data.rows is None else (path, replace(data_options, encode_picture=None))
 
             labels = data.splits.train.labels
@@ -306,7 +351,9 @@ class DataTask(TorchTask):
 
     def _describe_start(self) -> Iterator[str]:
         options = self._options
-        if options.start_from:
+        if options.start_from and self._division.known_parts:
+            yield f"starts from {options.start_from}, whose training examples stay out of the test"
+        elif options.start_from:
             yield f"starts from {options.start_from}; test examples on which it was trained flatter it"
 
     def read_rows(self) -> TableRows | None:

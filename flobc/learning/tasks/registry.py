@@ -7,7 +7,8 @@ from pathlib import Path
 
 from flobc.errors import UsageError
 from flobc.extras import explaining_missing_extras, require_extras
-from flobc.learning.data.task_uri import PREFIX, parse_data_name, validate_paths
+from flobc.learning.data.division import DividingTask
+from flobc.learning.data.task_uri import ENCODING, PREFIX, parse_data_name, validate_paths
 from flobc.learning.task_api.capabilities import has_members, validate_capabilities
 from flobc.learning.task_api.task import Task, TrainSettings
 from flobc.learning.tasks.synthetic import SyntheticOptions, build_synthetic_task
@@ -27,6 +28,7 @@ from flobc.learning.user_code.task_names import (
     split_flower_name,
     split_script_name,
 )
+from flobc.protocol.genesis import ModelSpec
 from flobc.text.did_you_mean import suggest
 
 _METHODS = ("model_info", "initial_vector", "load", "train", "evaluate")
@@ -172,19 +174,27 @@ def _check_task(candidate: object, path: str) -> Task:
     return candidate
 
 
-def get_agreed_task(name: str, digest: bytes, *, is_own: bool = False) -> Task:
+def get_agreed_task(
+    name: str, digest: bytes, *, is_own: bool = False, model: ModelSpec | None = None, copy: Path | None = None
+) -> Task:
     """Return the task that a genesis names. Code with another digest is never imported (CHAIN-30).
 
     Args:
         name: The task's name in the genesis.
         digest: The digest of its code in the genesis; empty for a shipped task.
         is_own: Whether it is the task of a run on this machine. Only that may name files outside its data (CHAIN-36).
+        model: The model in the genesis, whose encoding a no-code task is to derive.
+        copy: The folder with a run's copy of the code, from which the code may differ in comments.
 
     Raises:
         UsageError: The code differs, the name has such a path, or there is no such task.
     """
     if not is_own:
         validate_paths(name)
-    validate_same_code(name, digest)
+    validate_same_code(name, digest, copy)
     warn_of_other_versions(name)
-    return get_task(name)
+
+    task = get_task(name)
+    if model is not None and has_members(task, DividingTask):
+        task.expect_encoding(next((tensor.digest for tensor in model.tensors if tensor.name == ENCODING), b""))
+    return task

@@ -1,8 +1,9 @@
-"""Recognise data that has trained a model, from facts that the model and its block already have.
+"""Recognise data that has trained a model, from facts that its run, the model and its block already have.
 
-The division into training, validation and test is deterministic, so it is repeated here. The data is recognised if its
-training rows give exactly the model's encoding, or if its validation examples give exactly the loss that validators
-have stated. Both also confirm the division. An equal number of training examples does not, and is only a suspicion.
+The user's own run knows the part of each example. For any other model, the division into training, validation and test
+is repeated here, because it is deterministic. The data is then recognised if its training rows give exactly the means
+in the encoding, or if its validation examples give exactly the loss that validators have stated. Both also confirm the
+division. Equal rounded means or an equal number of training examples do not, and are only a suspicion.
 """
 
 import math
@@ -17,7 +18,8 @@ import torch
 from torch.nn import functional
 
 from flobc.errors import UsageError
-from flobc.learning.data.disclosure import is_derived_from
+from flobc.learning.data.disclosure import is_derived_from, is_protected_fit
+from flobc.learning.data.division import TRAIN, Division, KnownParts
 from flobc.learning.data.loader import LoadedData, build_data_options, list_files, load_own
 from flobc.learning.data.table_encoding import is_fitted_to, read_encoding
 from flobc.learning.data.task_uri import TaskUri, has_time, list_classes
@@ -44,11 +46,13 @@ class Training:
         options: The options of the model's task.
         claims: The trainers' numbers of examples.
         losses: The validators' losses of the model.
+        parts: The part of each example, if the model's run is at hand.
     """
 
     options: TaskUri
     claims: tuple[int, ...] = ()
     losses: tuple[float, ...] = ()
+    parts: KnownParts = field(default_factory=dict)
 
 
 @dataclass
@@ -57,7 +61,7 @@ class Overlap:
 
     Attributes:
         trained: The data that was recognised, with its division, by name.
-        suspected: The names of data that only has the same number of training examples.
+        suspected: The names of data that only has the same number of training examples, or the same rounded means.
         unknown: The names of all other data.
     """
 
@@ -74,8 +78,8 @@ class Overlap:
             )
         if self.suspected:
             yield (
-                f"{', '.join(self.suspected)} may have trained this model, because the number of training examples is "
-                "the same. FLoBC cannot tell which were tested, so these metrics may be too good."
+                f"{', '.join(self.suspected)} may have trained this model, because it has the same number of training "
+                "examples or the same means. FLoBC cannot tell which were tested, so these metrics may be too good."
             )
 
 
@@ -90,33 +94,47 @@ def find_overlap(model: ExportedModel, training: Training | None, data: Path) ->
     if training is None:
         return Overlap(unknown=[data.name])
 
-    whole_overlap = _examine(model, training, [data])
     files = list_files(data)
-    has_no_separate_files = files in ([], [data])
-    if whole_overlap.trained or has_no_separate_files:
+    has_separate_files = files not in ([], [data])
+    whole_overlap = _examine(model, training, [data], may_have_grown=not has_separate_files)
+    if whole_overlap.trained or not has_separate_files:
         return whole_overlap
 
-    file_overlap = _examine(model, training, files)
+    file_overlap = _examine(model, training, files, may_have_grown=True)
     return file_overlap if file_overlap.trained or file_overlap.suspected else whole_overlap
 
 
-def _examine(model: ExportedModel, training: Training, paths: Sequence[Path]) -> Overlap:
-    """Divide the data at each path as the training would have, and sort it into recognised, suspected and unknown."""
+def _examine(model: ExportedModel, training: Training, paths: Sequence[Path], *, may_have_grown: bool) -> Overlap:
+    """Divide the data at each path as the training would have, and sort it into recognised, suspected and unknown.
+
+    Data that ``may_have_grown`` is recognised even if the model's run knows only some of its training examples.
+    """
     options = build_data_options(replace(training.options, schema=""), None)
-    options = replace(options, encoding=model.encoding, encode_picture=model.pretrained_encoder)
+    options = replace(
+        options,
+        encoding=model.encoding,
+        encode_picture=model.pretrained_encoder,
+        division=Division(known_parts=training.parts),
+    )
 
     overlap = Overlap()
     for path in paths:
         try:
             data = load_own(path, options)
-            has_trained = _gives_encoding(data, training.options) or _gives_loss(model, training, data.splits)
+            are_known = [key in training.parts for key, part in data.parts.items() if part == TRAIN]
+            is_known = any(are_known) and (may_have_grown or all(are_known))
+            has_trained = (
+                is_known or _gives_encoding(data, training.options) or _gives_loss(model, training, data.splits)
+            )
         except UsageError:  # the training could not have read or divided it in this form
             overlap.unknown.append(path.name)
             continue
 
         if has_trained:
             overlap.trained[path.name] = data.splits
-        elif len(data.splits.train) in (*training.claims, sum(training.claims)):
+        elif len(data.splits.train) in (*training.claims, sum(training.claims)) or _gives_rounded_means(
+            data, training.options
+        ):
             overlap.suspected.append(path.name)
         else:
             overlap.unknown.append(path.name)
@@ -128,6 +146,12 @@ def _gives_encoding(data: LoadedData, options: TaskUri) -> bool:
         return False
     encoding = read_encoding(data.encoding, "The model")
     return is_derived_from(encoding, data.training) and is_fitted_to(encoding, data.training)
+
+
+def _gives_rounded_means(data: LoadedData, options: TaskUri) -> bool:
+    if data.training is None or options.schema:
+        return False
+    return is_protected_fit(read_encoding(data.encoding, "The model"), data.training)
 
 
 def _gives_loss(model: ExportedModel, training: Training, splits: Splits) -> bool:

@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from flobc.errors import DataError, UsageError
+from flobc.learning.user_code.code_copy import list_changed, read_copy
 from flobc.learning.user_code.importing import (
     Code,
     collect,
@@ -84,12 +85,13 @@ def compute_code_digest(text: str) -> bytes:
     return b"" if code is None else code.compute_digest()
 
 
-def validate_same_code(name: str, digest: bytes) -> None:
+def validate_same_code(name: str, digest: bytes, copy: Path | None = None) -> None:
     """Check that a task has the agreed code and requirements here, without importing it (CHAIN-30).
 
     Args:
         name: The task's name in the genesis.
         digest: The digest of its code in the genesis. If it is empty, the name must lead to no code.
+        copy: The folder with a run's copy of the code. If that has the digest, comments and layout may differ from it.
 
     Raises:
         UsageError: The code is missing here, has no source, or has another digest.
@@ -106,11 +108,21 @@ def validate_same_code(name: str, digest: bytes) -> None:
     if not local_digest and names_module and find_package(module, Path.cwd()):
         raise UsageError(f"The task {name} has no source here to compare with the chain's; provide its .py files.")
 
-    if local_digest != digest:
+    if local_digest == digest:
+        return
+
+    code = find_task_code(name)
+    kept_code = None if copy is None else read_copy(copy, digest)
+    if code is None or kept_code is None:
         raise UsageError(
             f"The code or the requirements of the task {name} differ from the chain's (digest "
             f"{local_digest.hex()[:12]} here, {digest.hex()[:12] or 'none'} in the genesis); use the image or the "
             "files with which the chain was created."
+        )
+    if changed_files := list_changed(kept_code, code):
+        raise UsageError(
+            f"The code of the task {name} has changed since the run began, in {', '.join(changed_files)}; restore it "
+            f"from the run's copy in {copy}, or start a new run."
         )
 
 

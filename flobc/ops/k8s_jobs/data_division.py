@@ -55,7 +55,7 @@ def divide_data(
         print("this Job has no access to the trainers' data, so only they will check its division")
         return division
 
-    task = get_agreed_task(genesis.task, genesis.code)
+    task = get_agreed_task(genesis.task, genesis.code, model=genesis.model)
     seed = int(values.fixed["chain.seed"])
     assignment = ShardAssignment(
         index=0, shards=division.shards, partition=settings["partition"], seed=seed, data_directory=get_data_directory()

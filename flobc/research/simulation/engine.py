@@ -13,6 +13,7 @@ a network between the nodes, and lets them crash, lag and lie.
 
 import functools
 import logging
+import math
 from collections import Counter
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -633,14 +634,15 @@ class SimulationEngine:
         vector = self._engine.get_model(self.state.head.header.model)
 
         def record(metrics: dict[str, float]) -> None:
-            report = TestReport(height, metrics.pop("loss"), metrics)
-            self._deps.stores.record_test(report)
+            report = TestReport(height, metrics.pop("loss", math.nan), metrics, is_measured=len(test_set) > 0)
+            if report.is_measured:
+                self._deps.stores.record_test(report)
             should_stop = self.collector.on_test(report)
             if should_stop:
                 self._rounds = min(self._rounds, self.state.height)
 
         measure_model = self._states.choose_test(height) or functools.partial(measure, task)
-        self.clock.submit("test", lambda: measure_model(vector, test_set), TEST_MS, record)
+        self.clock.submit("test", lambda: measure_model(vector, test_set) if len(test_set) else {}, TEST_MS, record)
 
     def _has_stalled(self) -> bool:
         """Return whether the validators' median of the monitored metric has not improved for ``patience`` rounds."""

@@ -47,6 +47,7 @@ from flobc.learning.user_code.rule_state import decode_state
 from flobc.node.plugin_calls import join_pages
 from flobc.preparation.data_shards import Shards
 from flobc.preparation.genesis_builder import PreparedChain
+from flobc.preparation.held_out import describe_no_test
 from flobc.preparation.resolve import describe_settings
 from flobc.protocol.best_model import BestModel, get_monitored
 from flobc.protocol.blocks import Block, Decision
@@ -110,6 +111,7 @@ class RunResult:
         undecided_updates: ``undecided`` as objects.
         deviations: Sentences on where the run differs from what its settings suggest, such as lost updates. ``run``
             also logs them as warnings.
+        no_test_reason: Why the run has no test results, or an empty text.
     """
 
     state: ChainState
@@ -135,6 +137,7 @@ class RunResult:
     trainer_bytes: Mapping[int, int] = field(default_factory=dict)
     undecided_updates: Sequence[UndecidedUpdate] = ()
     deviations: Sequence[str] = ()
+    no_test_reason: str = ""
 
     def __repr__(self) -> str:
         last = self._last_test
@@ -154,7 +157,7 @@ class RunResult:
 
     @property
     def test_accuracy(self) -> float | None:
-        """The last model's accuracy on the test set. It is None if the task has other metrics."""
+        """The last model's accuracy on the test set. It is None with other metrics, or without a valid test set."""
         return self._last_test.accuracy
 
     @property
@@ -376,6 +379,8 @@ class RunResult:
         """
         if self.script_tests:
             return list(self.script_tests)
+        if not len(self.test_set):
+            return []
         metrics = self._last_test.values
         return measure_sites(self.prepared.task, self.vector, self.test_set, self.test_groups, metrics)
 
@@ -387,7 +392,7 @@ class RunResult:
         with the lowest loss on its own validation examples. It needs no differential privacy, so in a private run it
         uses the task's own settings. The first use of this attribute does this training.
         """
-        if self.splits is None:
+        if self.splits is None or not len(self.test_set):
             return []
         return measure_alone(self.prepared.task, self.vectors_alone, self.splits, self._last_test.values)
 
@@ -419,7 +424,9 @@ class RunResult:
         if self.splits is not None:
             advice += describe_overlap(self.splits)
 
-        if has_capability(task, AdvisingTask):
+        if self.no_test_reason:
+            advice.append(describe_no_test(self.no_test_reason))
+        elif has_capability(task, AdvisingTask):
             advice += task.list_advice(self.vector, self.test_set, is_private=bool(self.state.params.privacy.noise))
         else:
             advice += compare_with_shuffled_labels(task, self.vector, self.test_set)

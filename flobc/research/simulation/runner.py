@@ -20,12 +20,14 @@ from flobc.chain.named_code import mark_own
 from flobc.chain.offchain_metadata import save_sites
 from flobc.chain.round_observers import Observer, RoundReport, TestReport
 from flobc.chain.run_directory import (
+    CODE,
     SCENARIO,
     Stores,
     build_memory_stores,
     create_run_directory,
     is_run_directory,
     load_genesis,
+    load_height,
     load_settings,
     load_tests,
     open_file_stores,
@@ -47,7 +49,8 @@ from flobc.learning.task_api.model_spec import is_same_model
 from flobc.learning.task_api.task import DatasetExamples, Task
 from flobc.learning.task_api.triggers import Probe, build_probes
 from flobc.learning.tasks import get_task
-from flobc.learning.user_code.task_code import validate_same_code
+from flobc.learning.user_code.code_copy import list_copy
+from flobc.learning.user_code.task_code import find_task_code, validate_same_code
 from flobc.node.mapped_vectors import move_to_file
 from flobc.preparation.data_shards import Shards, build_shards, find_source, list_data_notes, warn_of_small_shards
 from flobc.preparation.genesis_builder import (
@@ -57,10 +60,11 @@ from flobc.preparation.genesis_builder import (
     prepare_chain,
     validate_same_model,
 )
+from flobc.preparation.held_out import HeldOut, describe_no_test, inherit_parts, save_record
 from flobc.preparation.member_names import order_by_site
 from flobc.preparation.resolve import describe_settings, end_at, fit_training, note_codec_reason, set_start
 from flobc.preparation.run_sites import list_sites
-from flobc.preparation.stored_encoding import record_data, restore_encoding
+from flobc.preparation.stored_encoding import find_test_set, record_data, restore_encoding
 from flobc.protocol.best_model import get_monitored
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.trainer_sampling import count_sample
@@ -284,6 +288,7 @@ def _run(request: RunRequest, observer: Observer, callbacks: Sequence[Callback])
     root = request.root
 
     prepared, shards, probes = _prepare(request)
+    held_out = _hold_out(request, shards)
     observer.on_data(list_data_notes(settings, task, shards, prepared.genesis))
     sites = list_sites(prepared, shards)
     keep_updates = not request.is_trial
@@ -300,7 +305,10 @@ def _run(request: RunRequest, observer: Observer, callbacks: Sequence[Callback])
         open_processes(settings, task, num_processes, is_task_named=request.is_task_named) as worker_task,
     ):
         if root is not None:
-            _record_for_resuming(request, root, prepared, shards)
+            _record_for_resuming(request, root, prepared, shards, held_out)
+        if held_out is not None:
+            splits = held_out.splits
+            shards = replace(shards, test=splits.test, test_groups=splits.test_groups, splits=splits)
 
         deps = EngineDeps(
             prepared,
@@ -312,7 +320,7 @@ def _run(request: RunRequest, observer: Observer, callbacks: Sequence[Callback])
             tests_from=request.tests_from,
         )
         engine = FaultyEngine(request.simulation, deps) if request.simulation else SimulationEngine(settings, deps)
-        build_result = partial(_build_result, request, engine, deps, recorder, probes)
+        build_result = partial(_build_result, request, engine, deps, recorder, probes, held_out)
 
         stop_reason = ""
         try:
@@ -338,9 +346,36 @@ def _run(request: RunRequest, observer: Observer, callbacks: Sequence[Callback])
         return result, ""
 
 
-def _record_for_resuming(request: RunRequest, root: Path, prepared: PreparedChain, shards: Shards) -> None:
-    """Store the facts with which a resumed run can notice that its data or its task object has changed."""
+def _hold_out(request: RunRequest, shards: Shards) -> HeldOut | None:
+    """Return the data with its valid test examples, or None if the task divides its data itself.
+
+    Raises:
+        UsageError: If a scenario has none, because its results are all that it is run for.
+    """
+    if shards.splits is None:
+        return None
+
+    held_out = find_test_set(request.root, request.task, shards.splits)
+    if held_out.reason and request.simulation is not None:
+        raise UsageError(f"The scenario would have no results, because {held_out.reason}; give it other test examples.")
+    if held_out.reason:
+        logger.warning("%s", describe_no_test(held_out.reason))
+    return held_out
+
+
+def _record_for_resuming(
+    request: RunRequest, root: Path, prepared: PreparedChain, shards: Shards, held_out: HeldOut | None
+) -> None:
+    """Store the facts with which a resumed run can notice that its data, its code or its task object has changed."""
     record_data(root, request.task, shards.splits)
+    if held_out is not None and held_out.record is not None and load_height(root) < request.settings.rounds:
+        save_record(root, held_out.record)
+
+    code = find_task_code(prepared.genesis.task)
+    if code is not None and code.compute_digest() == prepared.genesis.code:
+        for name, contents in list_copy(code).items():
+            write_atomically(root / CODE / name, [contents])
+
     if not request.is_task_named and request.simulation is None:
         record_fingerprint(root, prepared, shards)
 
@@ -357,6 +392,7 @@ def _prepare(request: RunRequest) -> tuple[PreparedChain, Shards, Sequence[Probe
 
     set_device(settings.device)
     restore_encoding(request.root, task)
+    inherit_parts(task, settings.data_directory)
     # The data is loaded before the model, because some tasks build their model from examples.
     shards = request.shards or build_shards(settings, task)
     validation_examples = shards.validators[0] if shards.splits is None else shards.splits.validation
@@ -425,7 +461,12 @@ def validate_no_run(root: Path) -> None:
 
 
 def _build_result(
-    request: RunRequest, engine: SimulationEngine, deps: EngineDeps, recorder: RoundRecorder, probes: Sequence[Probe]
+    request: RunRequest,
+    engine: SimulationEngine,
+    deps: EngineDeps,
+    recorder: RoundRecorder,
+    probes: Sequence[Probe],
+    held_out: HeldOut | None,
 ) -> RunResult:
     """Collect the blocks, tests and counters of the run so far. A resumed run includes its earlier tests."""
     earlier_tests = {} if request.root is None else load_tests(request.root)
@@ -454,6 +495,7 @@ def _build_result(
         network_bytes=dict(sorted(network_bytes.items())),
         trainer_bytes=engine.trainer_bytes if isinstance(engine, FaultyEngine) else {},
         undecided_updates=engine.collector.list_undecided(),
+        no_test_reason="" if held_out is None else held_out.reason,
     )
     deviations = list_deviations(result, request.scenario, engine.adversary.seen)
     return replace(result, deviations=[*engine.refusals.values(), *deviations])
@@ -578,6 +620,7 @@ def prepare_run(
 
     prepared = dataclasses.replace(prepared, secret_key_seed=secret_key_seed)
     if root is not None and stored_genesis is not None:
+        prepared = _adopt_code(root, prepared, stored_genesis)
         params = prepared.genesis.params
         # If the shards' sizes have changed, so has the data. That is left to validate_same_task below.
         if settings.sizes == SHARD_SIZES:
@@ -605,6 +648,18 @@ def prepare_run(
     if has_room(prepared.genesis, settings.trainers) and prepared.initial_model.nbytes <= LARGE_BYTES:
         return prepared
     return dataclasses.replace(prepared, initial_model=move_to_file(prepared.initial_model))
+
+
+def _adopt_code(root: Path, prepared: PreparedChain, stored: Genesis) -> PreparedChain:
+    """Return the chain with the digest of the stored run's code, if the code differs from it only in comments.
+
+    Raises:
+        UsageError: If it differs otherwise.
+    """
+    if prepared.genesis.task != stored.task or prepared.genesis.code == stored.code:
+        return prepared
+    validate_same_code(stored.task, stored.code, root / CODE)
+    return replace(prepared, genesis=replace(prepared.genesis, code=stored.code))
 
 
 def _adopt_first_model(root: Path, prepared: PreparedChain, stored: Genesis) -> PreparedChain:
@@ -644,10 +699,7 @@ def validate_same_run(root: Path, prepared: PreparedChain) -> None:
     if genesis == prepared.genesis:
         return
 
-    # These checks come first, because their messages name the difference.
-    validate_same_model(prepared.task, genesis)
-    if genesis.task == prepared.genesis.task:
-        validate_same_code(genesis.task, genesis.code)
+    validate_same_model(prepared.task, genesis)  # its message names the difference
     raise UsageError(
         f"The run in {root} was started with other settings, seed or model; "
         "resume it with its own settings, start a new run with --new, or choose another --dir."

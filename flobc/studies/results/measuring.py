@@ -91,7 +91,7 @@ def describe_site(options: TaskUri, directory: Path, min_patients: int) -> SiteF
     Raises:
         DataError: If the data does not fit the task.
     """
-    data_options = replace(build_data_options(options, directory), is_partial=True)
+    data_options = replace(build_data_options(options, directory), is_partial=True, is_exact=True)
     data = load_own(resolve(options.path, directory), data_options)
     return SiteData(data.splits, data.encoding, data.rows or data.persons).describe("all", min_patients)
 

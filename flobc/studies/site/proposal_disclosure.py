@@ -25,6 +25,7 @@ from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.disclosure import (
     FEWEST_PERSONS,
     is_derived_from,
+    is_protected_fit,
     protect_encoding,
     require_frequent_classes,
     require_frequent_codes,
@@ -179,7 +180,7 @@ def describe_data(task: TaskUri, sample: Sample, *, is_private: bool) -> bytes:
 
     if sample.path is None:
         raise UsageError("The site's data set cannot be read from here; give a --schema, or examples with --data.")
-    loaded_data = load_own(sample.path, build_data_options(replace(task, schema=""), None))
+    loaded_data = load_own(sample.path, replace(build_data_options(replace(task, schema=""), None), is_exact=True))
     if loaded_data.training is None:  # the data is not a table
         _validate_images(sample.path.name, loaded_data, sample)
         return b""
@@ -196,12 +197,11 @@ def describe_model(encoding: TableEncoding, sample: Sample) -> bytes:
     """Return the schema of a model from outside the federation. It cannot be changed, because the weights need it.
 
     Raises:
-        UsageError: If it has the site's own exact statistics, or anything that is rare at the site.
+        UsageError: If it has the site's own statistics, or anything that is rare at the site.
     """
     if _has_site_statistics(encoding, sample):
         raise UsageError(
-            "The earlier model has exact statistics of the site's data, which all members would see; "
-            "train it in a study."
+            "The earlier model has statistics of the site's data, which all members would see; train it in a study."
         )
 
     if not sample.is_schema_public:
@@ -226,17 +226,19 @@ def _list_values(encoding: TableEncoding) -> list[tuple[object, ...]]:
 
 
 def _has_site_statistics(encoding: TableEncoding, sample: Sample) -> bool:
-    """Return whether an encoding has exact statistics of the site's own data."""
+    """Return whether an encoding has statistics of the site's own data, exact or rounded."""
     if sample.own is None:
         return False
     training = load_own(sample.own, DataOptions(encoding=encoding.to_json())).training
-    return training is not None and is_derived_from(encoding, training)
+    if training is None:
+        return False
+    return is_derived_from(encoding, training) or is_protected_fit(encoding, training)
 
 
 def _read_schema_option(path: Path, task: TaskUri, sample: Sample, *, is_private: bool) -> TableEncoding:
     """Return the schema of ``--schema`` in a form that all members may see, or raise UsageError if there is none.
 
-    The schema stays unchanged only if the proposer states that it is public, and it has no exact statistics of the
+    The schema stays unchanged only if the proposer states that it is public, and it has no statistics of the
     site's data. ``is_private`` says whether the study has differential privacy.
     """
     schema = read_schema(path)
@@ -256,7 +258,7 @@ def _read_schema_option(path: Path, task: TaskUri, sample: Sample, *, is_private
 
     if has_site_statistics:
         raise UsageError(
-            f"{path.name} has exact statistics of the site's data, which no privacy budget covers; "
+            f"{path.name} has statistics of the site's data, which no privacy budget covers; "
             f"give {_PUBLIC_SCHEMA_ADVICE}."
         )
     raise UsageError(

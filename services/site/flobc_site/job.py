@@ -51,6 +51,7 @@ from flobc.preparation.genesis_builder import (
     rehearse_export,
     validate_same_model,
 )
+from flobc.preparation.held_out import hold_out
 from flobc.protocol.encoding import decode
 from flobc.studies.results.figures import SiteFigures
 from flobc.studies.results.measuring import Alone, SiteData, describe_site, measure_script, measure_site, read_origin
@@ -147,12 +148,16 @@ class Job:
         compares_with_local_training = vector is not None and self.plan.trains and self._proposal.compare_alone
         return measure_site(
             self.task,
-            self._splits,
+            self._splits if self.plan.is_external or not self.plan.trains else self._hold_out(),
             vector,
             rows="all" if self.plan.is_external else "test",
             min_patients=self.plan.min_patients,
             alone=self._plan_training_alone() if compares_with_local_training else None,
         )
+
+    def _hold_out(self) -> Splits:
+        """Return the site's data without the test examples that are also training examples."""
+        return hold_out(None, self.task, self._splits).splits
 
     def _measure_script(self, trainer: ProcessTask, vector: Vector) -> SiteFigures:
         """Return the statistics of a model whose task is a training script, measured by a validator's copy of it."""

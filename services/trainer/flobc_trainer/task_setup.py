@@ -119,7 +119,7 @@ def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> Loaded
         )
 
     set_device(settings.device)
-    task = get_agreed_task(genesis.task, genesis.code)
+    task = get_agreed_task(genesis.task, genesis.code, model=genesis.model)
     # This thread checks the model as all nodes do. More threads would stay behind, and slow those of the training down.
     limit_threads()
 

@@ -136,7 +136,7 @@ def start_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker
 def _load_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker:
     """Load the chain's task and the validator's shard, check them against the chain, and build the scorer."""
     set_device(settings.device)
-    task = get_agreed_task(genesis.task, genesis.code)
+    task = get_agreed_task(genesis.task, genesis.code, model=genesis.model)
     allow_rules(settings.allow_rules.split(","))
     require_rules(genesis.params)
     prepare_worker()  # after the task has loaded its library

@@ -167,7 +167,7 @@ def choose_training(
     task = None
     try:
         require_named_task(state.genesis, root, task_name)
-        task = get_agreed_task(state.genesis.task, state.genesis.code)
+        task = get_agreed_task(state.genesis.task, state.genesis.code, model=state.genesis.model)
     except (UsageError, DataError) as error:
         console.warn(f"It was not checked whether the task uses these training settings. {error}")
     training = change_training(state, given, task)

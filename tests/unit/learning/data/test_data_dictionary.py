@@ -153,7 +153,8 @@ def test_a_proposal_has_no_cell_of_a_single_person():
     """STUDY-14."""
     assert not propose(write(age=among_ages(">89", 1))).columns[0].limits
     table = write(age=among_ages("ask the daughter", 1))
-    flobc("data describe own.csv --label y --out draft.json")
+    assert main(shlex.split("data describe own.csv --label y --out draft.json")) == 2
+    Path("draft.json").write_text(json.dumps(guess(table, is_draft=True).to_json()))
     with pytest.raises(DataError, match=r"Fewer than 5 persons .* 'ask the daughter'"):
         propose(table, Path("draft.json"))
     assert main(shlex.split("data describe own.csv --label y --statistics own.json")) == 2
@@ -162,7 +163,7 @@ def test_a_proposal_has_no_cell_of_a_single_person():
 def test_a_column_that_was_edited_to_unused_keeps_no_exact_entries():
     """STUDY-14."""
     table = write(x=AGES, diagnosis=["kuru"] * 4 + ["flu"] * 296)
-    draft = guess(table).to_json()
+    draft = guess(table, is_exact=True).to_json()
     for column in draft["columns"][1:]:
         column["kind"] = "unused"
     SCHEMA.write_text(json.dumps(draft))

@@ -49,7 +49,7 @@ def test_the_newest_rows_are_tested_and_the_encoding_remembers_it(tmp_path, time
 
 @pytest.mark.parametrize("options", [{"split_by": "batch"}, {"split_by": "date", "group_by": "batch"}])
 def test_rows_of_one_time_or_person_stay_together(tmp_path, options):
-    data = load_own(write(tmp_path, batch=STEPS // 90, date=DAYS, y=STEPS), DataOptions("y", **options))
+    data = load_own(write(tmp_path, batch=STEPS // 90, date=DAYS, y=STEPS), DataOptions("y", is_exact=True, **options))
     assert [part[0] for part in list_steps(data)] == [0, 90, 180]
 
 

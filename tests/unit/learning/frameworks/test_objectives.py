@@ -154,7 +154,7 @@ def test_a_segmentation_shows_dice_and_a_healthy_site_has_none():
     scans = ROWS.reshape(20, 1, 4, 5)
     sites = np.array(["healthy", "ill"] * 10)
     examples = Examples(scans, (scans > 1) & (sites == "ill")[:, None, None, None])
-    splits = Splits(examples, examples, examples, test_groups=sites)
+    splits = Splits(Examples(scans + 1, examples.labels), examples, examples, test_groups=sites)
     task = TorchTask("t", lambda: nn.Conv2d(1, 1, 1), lambda _: splits, loss="binary_cross_entropy")
     assert [math.isnan(site["dice"]) for site in run_briefly(task=task).sites] == [True, False]
     blind = np.float32([0, -1])

@@ -48,11 +48,13 @@ def test_rows_that_repeat_by_nature_are_no_overlap(values):
         assert not describe_overlap(Splits(rows[:400], rows[400:420], rows[420:]))
 
 
-def test_a_run_advises_of_an_overlap():
+def test_a_run_that_tests_on_its_training_examples_has_no_results():
     rows = Examples(X, Y)
     task = TorchTask("same", lambda: nn.Linear(4, 2), lambda _: Splits(rows, rows, rows))
-    advice = " ".join(run(task=task, trainers=2, validators=1, rounds=1).advice)
-    assert "All 300 test examples" in advice
+    result = run(task=task, trainers=2, validators=1, rounds=1)
+    advice = " ".join(result.advice)
+    assert result.test_accuracy is None
+    assert "no test results, because test examples are also training examples" in advice
     assert "All 300 validation examples" in advice
 
 

@@ -238,7 +238,8 @@ def test_a_split_table_is_one_file_per_party(tmp_path):
     assert sorted(rows) == sorted(zip(*read_table(table).columns.values(), strict=True))
     task = get_task("data:parties?label=y")
     shards = build_shards(make_settings(trainers=3, partition="groups", data_directory=tmp_path), task)
-    assert sorted(shards.trainers.groups) == [["party-1.csv"], ["party-2.csv"], ["party-3.csv"]]
+    assert len(parts[2]["y"]) < 5  # too few to be named
+    assert sorted(shards.trainers.groups) == [["other-1"], ["party-1.csv"], ["party-2.csv"]]
 
 
 def test_images_of_any_size_and_mode(tmp_path):
@@ -278,9 +279,18 @@ def test_images_keep_their_given_parts(tmp_path):
 def test_arrays_are_standardised(tmp_path):
     rng = np.random.default_rng(0)
     np.savez(tmp_path / "own.npz", features=rng.normal([5, 500], [1, 100], (100, 2)), labels=np.arange(100) % 2)
-    splits = get_task("data:own.npz").load(DataSource(tmp_path))
+    splits = load_own(tmp_path / "own.npz", DataOptions(is_exact=True)).splits
     assert np.allclose(splits.train.features.mean(0), 0, atol=1e-4)
     assert np.allclose(splits.train.features.std(0), 1, atol=1e-4)
+
+
+def test_the_means_of_arrays_show_no_single_value(tmp_path):
+    """STUDY-14."""
+    features = np.column_stack([np.arange(100) % 5 * 100.0, np.where(np.arange(100) < 4, 7131.0, 0)])
+    np.savez(tmp_path / "own.npz", features=features, labels=np.arange(100) % 2)
+    encoding = load_own(tmp_path / "own.npz", DataOptions()).encoding
+    assert (encoding["mean"][0] % 10, encoding["scale"][0] % 10) == (0, 0)
+    assert (encoding["mean"][1], encoding["scale"][1]) == (0, 1)
 
 
 def test_invalid_schemas_of_data_that_is_no_table(tmp_path):
@@ -342,9 +352,9 @@ def test_values_without_a_text_become_columns_of_numbers(tmp_path):
 
 @pytest.mark.parametrize("ending", ["csv", "tsv", "parquet"])
 def test_tables_of_every_kind_can_be_split_and_named_by_party(tmp_path, ending):
-    rows = [[number * 1.5, ["no", "yes"][number % 2]] for number in range(60)]
     (tmp_path / "wards").mkdir()
-    for ward in ("north", "south"):
+    for step, ward in ((1.5, "north"), (1.7, "south")):
+        rows = [[number * step, ["no", "yes"][number % 2]] for number in range(60)]
         _write_table(tmp_path / "wards" / f"{ward}.{ending}", ["x", "y"], rows)
     actual = load_own(tmp_path / "wards", DataOptions("y"))
     assert sorted(set(actual.splits.groups)) == [f"north.{ending}", f"south.{ending}"]
@@ -412,7 +422,7 @@ def test_a_dash_among_numbers_is_a_missing_target(tmp_path):
 def test_targets_in_arrays_are_standardised(tmp_path):
     features = np.random.default_rng(1).normal(size=(200, 3))
     np.savez(tmp_path / "prices.npz", features=features, labels=200_000 + 50_000 * features[:, 0])
-    train = load_own(tmp_path / "prices.npz", DataOptions()).splits.train
+    train = load_own(tmp_path / "prices.npz", DataOptions(is_exact=True)).splits.train
     assert abs(float(train.labels.mean())) < 0.01
     assert abs(float(train.labels.std()) - 1) < 0.01
 

@@ -56,19 +56,22 @@ def test_each_person_is_in_one_part_and_each_part_has_the_rare_class(tmp_path):
         ("age", PERSON, NOISE, False),
         ("lipid", PERSON, NOISE, False),
         ("type_id", PERSON % 4, NOISE, False),
-        ("patient_id", np.arange(300) * 3, NOISE, False),
+        ("patient_id", np.arange(300) * 3, NOISE, True),
     ],
 )
-def test_a_repeating_id_gets_a_warning(tmp_path, name, cells, labels, is_id):
+def test_an_id_groups_the_rows_and_is_no_feature(tmp_path, name, cells, labels, is_id):
     table = write(tmp_path / "visits.csv", **{name: cells}, x=NOISE[::-1], y=labels)
-    actual = load_own(table, DataOptions("y")).warnings
-    assert [f"--group-by {name!r}" in warning for warning in actual] == [True] * is_id
+    actual = load_own(table, DataOptions("y", is_exact=True))
+    assert (actual.encoding["columns"][0].get("why") == "an id") == is_id
+    assert any(note.startswith(f"each {name} is in one part") for note in actual.notes) == is_id
 
 
-def test_parties_that_number_their_rows_alike_get_no_warning(tmp_path):
-    for party in ("north", "south"):
-        write(tmp_path / f"{party}.csv", id=np.arange(300), x=NOISE, y=NOISE[::-1])
-    assert load_own(tmp_path, DataOptions("y")).warnings == ()
+@pytest.mark.parametrize("name", ["id", "patient_id"])
+def test_parties_that_number_their_rows_alike_have_different_persons(tmp_path, name):
+    for sign, party in ((1, "north"), (-1, "south")):
+        write(tmp_path / f"{party}.csv", **{name: np.arange(300)}, x=sign * NOISE, y=NOISE[::-1])
+    actual = load_own(tmp_path, DataOptions("y"))
+    assert (actual.warnings, len(np.unique(np.concatenate(actual.persons)))) == ((), 600)
 
 
 @pytest.mark.parametrize(
@@ -127,15 +130,12 @@ def run(table, *options):
     return main(["run", str(table), "--label", "y", "--dir", str(table.parent / "run"), *small, *options])
 
 
-def test_a_run_warns_once_until_it_groups_by_the_id(tmp_path, capsys):
-    table = write(tmp_path / "visits.csv", patient_id=PERSON, x=NOISE, z=NOISE, y=NOISE)
-    assert run(table) == 0
-    assert capsys.readouterr().err.count("warning: The column 'patient_id' of visits.csv looks like an id") == 1
-    assert run(table, "--group-by", "patient_id", "--drop", "z") == 0
+def test_a_run_groups_by_the_id(tmp_path, capsys):
+    table = write(tmp_path / "visits.csv", patient_id=PERSON, x=NOISE, z=NOISE, y=NOISE[::-1])
+    assert run(table, "--drop", "z") == 0
     output = capsys.readouterr().err
     assert "each patient_id is in one part: 30 in training, 10 in validation, 10 in the test" in output
-    assert "z (named by --drop)" in output
-    assert "looks like an id" not in output
+    assert "patient_id (an id), z (named by --drop)" in output
 
 
 def load_rare(tmp_path, options=""):
@@ -282,8 +282,8 @@ def test_values_that_describe_each_party_get_no_warning(tmp_path):
     ],
 )
 def test_invalid_classes_that_differ_between_files(tmp_path, names, change, message):
-    for name, spell in zip(names, (str, str, change), strict=True):
-        write_party(tmp_path / f"{name}.csv", 0, y=spell)
+    for number, (name, spell) in enumerate(zip(names, (str, str, change), strict=True)):
+        write_party(tmp_path / f"{name}.csv", number, y=spell)
     with pytest.raises(DataError, match=message):
         load_own(tmp_path, DataOptions("y"))
 
@@ -337,6 +337,6 @@ def test_texts_among_the_numbers_of_a_label_are_named_with_their_line(tmp_path):
 
 
 def test_endings_of_files_may_have_capitals(tmp_path):
-    for name in ("north.csv", "WEST.CSV"):
-        write(tmp_path / name, x=NOISE, y=OUTCOME)
+    for sign, name in ((1, "north.csv"), (-1, "WEST.CSV")):
+        write(tmp_path / name, x=sign * NOISE + sign * 9, y=OUTCOME)
     assert set(load_own(tmp_path, DataOptions("y")).splits.groups) == {"north.csv", "WEST.CSV"}

@@ -21,6 +21,7 @@ from flobc import DataSource, Evaluation, Examples, Splits, TorchTask, get_task
 from flobc.errors import DataError
 from flobc.learning.data.csv_tables import read_table
 from flobc.learning.data.disclosure import protect_encoding
+from flobc.learning.data.loader import DataOptions, load_own
 from flobc.learning.data.site_results import train_alone
 from flobc.learning.data.table_encoding import read_encoding
 from flobc.learning.data.task_uri import TaskUri
@@ -125,7 +126,7 @@ def test_flow_and_table_one_count_patients(tmp_path):
     assert (moments.mean, moments.deviation) == (age[kept].mean().round(), age[kept].std(ddof=1).round())
     assert found.columns[1].cells[0] == Cell(name="f", count=int((np.array(columns["sex"])[kept] == "f").sum()))
     ungrouped = describe_site(TaskUri("a.csv", "y"), tmp_path, 5).flow
-    assert (ungrouped.patients, ungrouped.has_shared_patients) == (180, True)
+    assert (ungrouped.patients, ungrouped.has_shared_patients) == (180, False)  # the id is recognised
 
 
 @pytest.mark.slow
@@ -224,7 +225,9 @@ def test_only_names_of_the_schema_leave(tmp_path):
 
 def test_the_accuracy_of_a_constant_model_gives_no_rare_class_away(tmp_path):
     """RESULTS-7."""
-    task, splits, vector = load(tmp_path, draw_columns() | {"y": ["a"] * 497 + ["b", "c", "c"]})
+    write(tmp_path, draw_columns() | {"y": ["a", "b", "c", "c"] * 125})  # a study's schema comes from another site
+    (tmp_path / "schema.json").write_text(json.dumps(load_own(tmp_path / "a.csv", DataOptions("y")).encoding))
+    task, splits, vector = load(tmp_path, draw_columns() | {"y": ["a"] * 497 + ["b", "c", "c"]}, schema="schema.json")
     vector[-3] += 100  # the bias of the frequent class
     exact = measure_site(task, splits, vector, rows="all", min_patients=5)
     assert exact.withheld == "few_events"

@@ -45,6 +45,12 @@ def write(file="own.csv", **columns):
     return Path(file).absolute()
 
 
+def write_exact_schema(name):
+    """Write a schema with rare values and exact means, as FLoBC 3.0 did."""
+    encoding = load_own(Path(f"{name}.csv"), DataOptions("outcome", is_exact=True)).encoding
+    Path(f"{name}.json").write_text(json.dumps(encoding))
+
+
 def plant(values, usual):
     return [*values, *(usual[row % len(usual)] for row in range(ROWS - len(values)))]
 
@@ -125,18 +131,20 @@ def test_a_given_schema_is_protected_only_if_it_was_made_from_the_sites_data():
     own = write(diagnosis=diagnosis)
     write("public.csv", diagnosis=diagnosis, age=plant([], [20, 50, 90]))
     for name in ("own", "public"):
-        assert main(["data", "describe", f"{name}.csv", "--label", "outcome", "--out", f"{name}.json"]) == 0
+        write_exact_schema(name)
+    assert main(["data", "describe", "own.csv", "--label", "outcome", "--out", "rounded.json"]) == 0
+    assert "kuru" not in Path("rounded.json").read_text()
     assert "kuru" in Path("own.json").read_text()
     assert "kuru" not in describe(Sample(own, schema=Path("own.json")))
     assert "kuru" in describe(Sample(own, schema=Path("public.json"), has_budget=True, is_schema_public=True))
-    for schema in (None, Path("own.json")):
+    for schema in (None, Path("own.json"), Path("rounded.json")):
         with pytest.raises(UsageError, match=r"privacy budget.*give a --schema from public"):
             describe(Sample(own, schema=schema, has_budget=True, is_schema_public=True))
 
 
 def test_a_schema_of_an_earlier_version_of_the_table_is_never_published_as_it_is():
     own = write(diagnosis=plant(["kuru"] * 4, ["gout"]))
-    assert main(["data", "describe", "own.csv", "--label", "outcome", "--out", "own.json"]) == 0
+    write_exact_schema("own")
     own.write_text(own.read_text() + "\n91,yes,gout" * 3)
     assert describe(Sample(own, schema=Path("own.json"))) == describe(Sample(own))
     for sample in (Sample(own, has_budget=True), Sample()):
@@ -157,11 +165,12 @@ def test_invalid_earlier_model_with_a_rare_value_or_the_sites_own_means():
     """STUDY-19."""
     own = write(diagnosis=plant([], ["flu", "gout"]))
     other = write("other.csv", diagnosis=plant(["kuru"] * 4, ["flu", "gout"]), age=plant([], [20, 50, 90]))
-    mine, theirs = (read_encoding(load_own(path, DataOptions("outcome")).encoding, "") for path in (own, other))
+    exact = DataOptions("outcome", is_exact=True)
+    mine, theirs = (read_encoding(load_own(path, exact).encoding, "") for path in (own, other))
     with pytest.raises(UsageError, match="add --schema-is-public"):
         describe_model(theirs, Sample(own))
     assert b"kuru" in describe_model(theirs, Sample(own, is_schema_public=True))
-    with pytest.raises(UsageError, match="exact statistics of the site's data"):
+    with pytest.raises(UsageError, match="has statistics of the site's data"):
         describe_model(mine, Sample(own, is_schema_public=True))
 
 
@@ -210,7 +219,7 @@ def test_invalid_proposal_without_data_or_schema():
 @pytest.mark.parametrize(("persons", "is_shown"), [(4, False), (40, True)])
 def test_a_schema_of_categories_counts_as_public_only_without_a_rare_value_of_the_site(persons, is_shown):
     own = write(age=plant(["ancient"] * persons, ["young", "adult", "old"]))
-    assert main(["data", "describe", "own.csv", "--label", "outcome", "--out", "own.json"]) == 0
+    write_exact_schema("own")
     sample = Sample(own, schema=Path("own.json"), has_budget=is_shown, is_schema_public=True)
     assert ("ancient" in describe(sample)) == is_shown
 

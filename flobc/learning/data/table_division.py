@@ -1,0 +1,190 @@
+"""Find the persons of a table, divide them by time or at random, and keep the parts that they had in earlier rounds."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.errors import DataError
+from flobc.learning.data.column_encoding import map_cells
+from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.division import (
+    HELD_BACK_SHARE,
+    VALIDATION,
+    KnownParts,
+    Names,
+    compute_key,
+    compute_keys,
+    divide_persons,
+    join_persons,
+    keep_apart,
+    list_parts,
+    look_up,
+    merge_parts,
+    number_parts,
+    require_no_copied_file,
+)
+from flobc.learning.data.partitioning import list_members
+from flobc.learning.data.repeated_ids import number_ids, number_persons, read_ids, require_one_part
+from flobc.learning.data.time_order import divide_by_time
+from flobc.learning.task_api.copies import FEWEST_DIFFERENT, number_copies, number_equal
+from flobc.learning.task_api.task import Indices
+
+_FEWEST_WORDS = 3
+"""If a model reads only a column of sentences, equal ones are copies. One column predicts no chance matches."""
+
+
+@dataclass(frozen=True, eq=False)
+class TablePersons:
+    """Who the rows of a table belong to.
+
+    Attributes:
+        table: The N rows.
+        column: The column of the ids, or an empty text.
+        numbers: The person of each row, numbered from 0, of shape (N,).
+        num_copies: How many rows repeat another one.
+    """
+
+    table: Table
+    column: str
+    numbers: Indices
+    num_copies: int = 0
+
+    def list_id_keys(self) -> list[str]:
+        """Return a key for each row's id. It is empty for a row without one."""
+        ids = read_ids(self.table, self.column) if self.column else [""] * len(self.table)
+        return [each and compute_key(each) for each in ids]
+
+    def find_unidentified(self) -> npt.NDArray[np.bool_]:
+        """Return which rows could be anyone's, because ids repeat, and neither they nor their copies have one."""
+        ids = np.array(self.list_id_keys())
+        has_id = ids != ""
+        if len(np.unique(ids[has_id])) == has_id.sum():
+            return np.zeros(len(ids), bool)
+        return ~np.isin(self.numbers, self.numbers[has_id])
+
+
+def number_rows(table: Table, group_by: str) -> TablePersons:
+    """Return the persons that the user's ``group_by`` defines. Without it, each row is one."""
+    return TablePersons(table, group_by, number_persons(table, group_by) if group_by else np.arange(len(table)))
+
+
+def find_persons(table: Table, column: str, contents: Sequence[str], *, is_named: bool) -> TablePersons:
+    """Return the persons of a table: rows with one id, together with their copies.
+
+    Args:
+        table: The rows.
+        column: The column of the ids, or an empty text.
+        contents: The columns that the model reads or predicts. Copies can differ in others, such as a row number.
+        is_named: Whether the user has named ``column``. Every row then needs an id.
+
+    Raises:
+        DataError: A row lacks the id that the user has named.
+    """
+    numbers = np.arange(len(table))
+    if column:
+        numbers = number_persons(table, column) if is_named else number_ids(table, column)
+
+    copies = _number_copies(table, contents)
+    return TablePersons(table, column, join_persons(numbers, copies), len(table) - len(np.unique(copies)))
+
+
+def _number_copies(table: Table, contents: Sequence[str]) -> Indices:
+    plain = _read_plain(table, contents)
+    is_text = len(plain) == 2 and np.mean([len(cell.split()) for cell in plain[0]]) >= _FEWEST_WORDS
+    return number_copies(zip(*plain, strict=True), None if is_text else plain)
+
+
+def _read_plain(table: Table, names: Sequence[str]) -> list[list[str]]:
+    """Return columns in one spelling, because another program may write ``7.0`` for ``7``, or other capitals."""
+
+    def fold(cell: str) -> str:
+        plain = cell.rstrip("0").removesuffix(table.decimal) if table.decimal in cell else cell
+        return "0" if plain == "-0" else plain.casefold()
+
+    return [map_cells(table.columns[name], fold) for name in names]
+
+
+def require_distinct_sites(table: Table, contents: Sequence[str]) -> None:
+    """Check that no file is a copy of another one.
+
+    Raises:
+        DataError: One is.
+    """
+    copies = _number_copies(table, contents)
+
+    # Rows with few different values repeat by chance, but never a whole file of them in the same order.
+    rows = number_equal(zip(*(table.columns[name] for name in contents), strict=True))
+    first_rows: dict[bytes, Indices] = {}
+    for file_rows in list_members(number_equal(table.files)):
+        if len(np.unique(rows[file_rows])) >= FEWEST_DIFFERENT:
+            copies[file_rows] = copies[first_rows.setdefault(rows[file_rows].tobytes(), file_rows)]
+    require_no_copied_file(table.files, copies)
+
+
+def divide_table(
+    persons: TablePersons,
+    labels: npt.NDArray[Any],
+    groups: Names | None,
+    given: Names | None,
+    times: npt.NDArray[np.float64] | None,
+    known: KnownParts,
+    contents: Sequence[str],
+) -> list[Indices]:
+    """Return the rows for training, validation and test.
+
+    Args:
+        persons: The rows, and whose they are.
+        labels: Class numbers or targets, of shape (N,).
+        groups: The site of each row, if there are sites.
+        given: The part that the files prescribe for each row, if they do.
+        times: The time of each row, if the newest rows are to be tested.
+        known: The parts of earlier divisions.
+        contents: The columns by which these know a row.
+
+    Raises:
+        DataError: There are too few persons, or the files have a person in two parts.
+    """
+    table = persons.table
+    numbers = persons.numbers
+    if persons.column and given is not None:
+        require_one_part(table, persons.column, number_ids(table, persons.column), given)
+
+    id_keys = persons.list_id_keys()
+    kept_parts, may_be_edited = look_up(known, id_keys, _compute_row_keys(table, contents) if known else id_keys)
+
+    if times is None:
+        _require_enough(persons, given)
+        rows = divide_persons(numbers, labels, groups, given, kept_parts)
+    else:
+        # All rows of a person count as being as old as the oldest one, so they stay together.
+        earliest_times = np.full(numbers.max() + 1, np.inf)
+        np.minimum.at(earliest_times, numbers, times)
+        rows = divide_by_time(earliest_times[numbers], HELD_BACK_SHARE, given)
+
+    # In the training, such a row could be a tested person's. In the test, it could be a trained one's.
+    parts = number_parts(rows)
+    parts[persons.find_unidentified()] = VALIDATION
+    return keep_apart(numbers, list_parts(parts), kept_parts, may_be_edited)
+
+
+def _compute_row_keys(table: Table, contents: Sequence[str]) -> list[str]:
+    return compute_keys(map("\0".join, zip(*_read_plain(table, contents), strict=True)))
+
+
+def _require_enough(persons: TablePersons, given: Names | None) -> None:
+    num_free = len(np.unique(persons.numbers if given is None else persons.numbers[given == "train"]))
+    if persons.column and int(num_free * HELD_BACK_SHARE) == 0:  # validation and test would be empty
+        raise DataError(
+            f"The column {persons.column!r} of {persons.table.name} has {num_free} different values to divide, too "
+            "few to train, validate and test; give --group-by a column with at least 5."
+        )
+
+
+def record_parts(persons: TablePersons, contents: Sequence[str], rows: Sequence[Indices]) -> KnownParts:
+    """Return the parts of these ``rows`` by key. A person is known by its id, or else by its cells in ``contents``."""
+    row_keys = _compute_row_keys(persons.table, contents)
+    keys = [id_key or row_key for id_key, row_key in zip(persons.list_id_keys(), row_keys, strict=True)]
+    return merge_parts({}, keys, number_parts(rows).tolist())
