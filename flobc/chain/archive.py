@@ -291,6 +291,8 @@ class _Part(ChainReader):
         self._wanted_digests.update(self.genesis.first_vectors[1:])  # an export of any model needs the computed tensors
         if best is not None and (self.height == source.height or self.first <= best.height < self.height):
             self._wanted_digests.add(best.block.header.model)
+        former_best = source.list_former_best()
+        self._wanted_digests.update(former_best[each] for each in former_best if self.first < each <= self.height)
         if self.first == 1:
             self._wanted_digests.add(self.genesis.initial_model)
         elif payloads and self.checkpoint is not None:

@@ -1,12 +1,13 @@
 """Find the best model of a stored or running chain (CHAIN-35)."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from itertools import pairwise
 
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import TestReport
-from flobc.errors import DataError
-from flobc.protocol.best_model import BestModel, choose_best, get_monitored
+from flobc.chain.validator_changes import name_validators
+from flobc.errors import DataError, UsageError
+from flobc.protocol.best_model import BestModel, choose_best, get_monitored, have_same_validators
 from flobc.protocol.blocks import CertifiedHeader, compute_header_digest
 from flobc.protocol.chain_metric import ChainMetric
 from flobc.protocol.consensus.state import build_initial_state
@@ -23,14 +24,42 @@ def find_best(reader: ChainReader, metric: str = "loss") -> BestModel:
         DataError: No model was measured.
         VerificationError: The result's metrics are not certified.
     """
+    return list_best(reader, metric)[-1]
+
+
+def list_best(reader: ChainReader, metric: str = "loss") -> list[BestModel]:
+    """Like ``find_best``, but return the best model of each period with the same validators, oldest first."""
     monitored = get_monitored(reader.genesis, metric)
+    former = []
     best = read_pruned_best(reader)
     for parent, child in pairwise(_read_headers(reader)):
-        best = choose_best(best, parent, child, monitored)
+        previous, best = best, choose_best(best, parent, child, monitored)
+        if previous is not None and best is not None and not have_same_validators(previous, best):
+            former.append(previous)
 
     if best is None:
         raise DataError(f"No block in {reader.name} has the validators' {metric}, so no model is best; give a height.")
-    return _require_certified(reader, best)
+    return [_require_certified(reader, each) for each in (*former, best)]
+
+
+def find_only_best(reader: ChainReader, metric: str, get_name: Callable[[bytes], str]) -> BestModel:
+    """Like ``find_best``, for a user who asks for the best model of the whole chain.
+
+    Raises:
+        UsageError: The validators have changed, so that no model is. The message names that of each period.
+    """
+    *former, best = list_best(reader, metric)
+    if not former:
+        return best
+
+    choices = (
+        f"{_describe_value(each, metric)}, on the data of {name_validators(each.child.header.validators, get_name)}"
+        for each in (*former, best)
+    )
+    raise UsageError(
+        "The validators have changed, and their data with them, so no model is the best of the whole chain; give "
+        f"the height of one period's best: {'; or '.join(choices)}."
+    )
 
 
 def read_pruned_best(reader: ChainReader) -> BestModel | None:
@@ -88,6 +117,10 @@ def describe_best(best: BestModel, metric: str, newest: int) -> str:
         metric: The name of the metric by which it was chosen.
         newest: The chain's height. If the model is the last one that was measured, the text says so.
     """
-    value = getattr(best.child.header, "loss" if metric == "loss" else "metric") / SCORE_ONE
     caveat = f"; only a further block would measure model {newest}" if best.height + 1 == newest else ""
-    return f"height {best.height}, validators' {metric} {value:.4f}{caveat}"
+    return _describe_value(best, metric) + caveat
+
+
+def _describe_value(best: BestModel, metric: str) -> str:
+    value = getattr(best.child.header, "loss" if metric == "loss" else "metric") / SCORE_ONE
+    return f"height {best.height}, validators' {metric} {value:.4f}"

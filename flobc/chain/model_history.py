@@ -24,7 +24,7 @@ from flobc.learning.task_api.task import Vector
 from flobc.ports.ledger_client import ModelSource
 from flobc.ports.step_prefetch import StepPrefetch, fetch_step
 from flobc.ports.stores import ModelEntry
-from flobc.protocol.best_model import choose_best
+from flobc.protocol.best_model import choose_best, have_same_validators
 from flobc.protocol.blocks import CertifiedHeader, Header
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import Genesis
@@ -180,8 +180,11 @@ class ModelHistory:
 
         previous_best = self._stores.index.get_best()
         best = choose_best(previous_best, parent, block)
-        if best is not None and best is not previous_best:
-            self._stores.index.put_best(best)
+        if best is None or best is previous_best:
+            return
+        if previous_best is not None and not have_same_validators(previous_best, best):
+            self._stores.index.put_former_best(block.header.height, previous_best.block.header.model)
+        self._stores.index.put_best(best)
 
     def require(self, header: Header) -> None:
         """Make sure that the model of an added block can be computed, and fetch the whole model if not.
@@ -347,24 +350,26 @@ class ModelHistory:
             raise TransientError(f"no validator has model {digest.hex()[:12]} now", RETRY_S)
 
     def _keep_best(self, oldest_height: int) -> set[bytes]:
-        """Store the best model as a whole if there is room and its steps, below ``oldest_height``, will be deleted.
+        """Store the best models as a whole if there is room and their steps, below ``oldest_height``, will be deleted.
 
         Returns:
-            A set with the best model's digest, or an empty set if no model is best yet.
+            The digests of the best model so far, and of those of former validators.
         """
         best = self._stores.index.get_best()
-        if best is None:
-            return set()
+        digests = set(self._stores.index.list_former_best().values())
+        if best is not None:
+            digests.add(best.block.header.model)
 
-        digest = best.block.header.model
-        if best.height < oldest_height and self.interval > 1 and not self._stores.models.has(digest):
-            model = self._try_compute(digest)
-            if model is not None:
-                self._stores.models.put(digest, model)
-        return {digest}
+        later_models = {entry.model for entry in self._stores.index.list_entries() if entry.height >= oldest_height}
+        for digest in digests - later_models:
+            if self.interval > 1 and not self._stores.models.has(digest):
+                model = self._try_compute(digest)
+                if model is not None:
+                    self._stores.models.put(digest, model)
+        return digests
 
     def _drop_before(self, height: int) -> None:
-        """Delete the entries, steps and models of the blocks below a height, except the first and the best model."""
+        """Delete the entries, steps and models of the blocks below a height, except the first and the best models."""
         best_digests = self._keep_best(height)
         self._stores.index.drop(height)
 

@@ -22,6 +22,7 @@ from flobc.analysis.site_tests import SiteTests
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations, SiteNodes
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import list_curves
+from flobc.chain.validator_changes import list_changes
 from flobc.errors import FlobcError, VerificationError
 from flobc.explorer.contributions_and_notices import (
     IndexedSites,
@@ -325,9 +326,11 @@ class Explorer:
             # Thinned from the end, to keep the newest point.
             test_series[name] = Series("test set", points[::-step][::-1])
 
+        changes = list_changes(self.reader.light_client.reconfigurations)
+
         def draw(curve: str, name: str) -> Markup:
             series = [Series("validators' median", curves[curve]), test_series.pop(name, Series("test set", ()))]
-            return draw_chart(*self.curves[curve], series, height=height)
+            return draw_chart(*self.curves[curve], series, height=height, changes=changes)
 
         metric_charts = [draw("metric", self.reader.genesis.metric_name)] if curves["metric"] else []
         loss_chart = draw("loss", "loss")

@@ -39,7 +39,13 @@ class Series:
 
 
 def draw_chart(
-    title: str, unit: str, series: Sequence[Series], *, from_zero: bool = False, height: int = HEIGHT
+    title: str,
+    unit: str,
+    series: Sequence[Series],
+    *,
+    from_zero: bool = False,
+    height: int = HEIGHT,
+    changes: Sequence[int] = (),
 ) -> Markup:
     """Return a chart over heights as SVG, or a sentence if there are no points.
 
@@ -49,6 +55,7 @@ def draw_chart(
         series: Its lines. Those without points are left out.
         from_zero: Whether the axis of values includes 0.
         height: The chart's own height, in the units of ``WIDTH``.
+        changes: The heights from which other validators have measured.
     """
     nonempty_series = [line for line in series if line.points]
     if not nonempty_series:
@@ -65,12 +72,18 @@ def draw_chart(
     y_min = y_ticks[0]
     y_max = y_ticks[-1]
 
+    changes = [change for change in changes if x_min < change <= x_max]
+    words = describe_chart(title, unit, nonempty_series)
+    if changes:
+        words += f" Other validators, with other data, measured from height {', '.join(map(str, changes))} on."
+
     svg = _CHART.render(
         title=title,
         unit=unit,
         HEIGHT=height,
         series=nonempty_series,
-        words=describe_chart(title, unit, nonempty_series),
+        changes=changes,
+        words=words,
         x_ticks=x_ticks,
         y_ticks=y_ticks,
         across=lambda x: round(LEFT + (x - x_min) / (x_max - x_min) * (WIDTH - RIGHT - LEFT), 1),

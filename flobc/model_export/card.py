@@ -17,6 +17,7 @@ from flobc.chain.readers import ChainReader
 from flobc.chain.summary import read_header_metrics
 from flobc.chain.trainer_rounds import describe_others
 from flobc.chain.update_readers import describe_readers
+from flobc.chain.validator_changes import describe_departed, name_validators
 from flobc.config.run_parameters import describe_site_scores
 from flobc.errors import FlobcError, OldVersionError
 from flobc.learning.data.task_uri import has_time
@@ -85,7 +86,7 @@ def build_card(
         sections.append(_describe_study_results(reader, annotations))
 
     sections += [
-        _describe_validation(reader, height),
+        _describe_validation(reader, height, annotations),
         _describe_rules(reader, manifest),
         _describe_privacy(reader),
         _describe_trainers(reader, height, annotations),
@@ -178,7 +179,7 @@ def _describe_study_results(reader: ChainReader, annotations: Annotations) -> st
     )
 
 
-def _describe_validation(reader: ChainReader, height: int) -> str:
+def _describe_validation(reader: ChainReader, height: int, annotations: Annotations) -> str:
     """Return a sentence with the validators' metrics of the model at ``height``, or why there are none.
 
     The validators measure a model during the next round, so the header of the next block states its metrics.
@@ -194,7 +195,13 @@ def _describe_validation(reader: ChainReader, height: int) -> str:
 
     metrics = read_header_metrics(reader.genesis, child.header)
     medians = ", ".join(f"{name} {_show(value)}" for name, value in metrics.items())
-    return f"Block {height + 1} certifies these medians of this model on the validators' data: {medians or 'none'}."
+    validators = child.header.validators
+    departed = describe_departed(reader.genesis, validators, annotations.get_name)
+    return (
+        f"Block {height + 1} certifies these medians of this model on the data of "
+        f"{name_validators(validators, annotations.get_name)}: {medians or 'none'}."
+        + (f" Note that {departed}." if departed else "")
+    )
 
 
 def _show(value: Any) -> str:

@@ -249,6 +249,12 @@ class ModelIndex(Protocol):
     def get_best(self) -> BestModel | None:
         """Return which model is best, or None if nothing intact is stored."""
 
+    def put_former_best(self, height: int, model: bytes) -> None:
+        """Store the digest of the model that was best until other validators measured the block at this height."""
+
+    def list_former_best(self) -> dict[int, bytes]:
+        """Return what ``put_former_best`` has stored."""
+
 
 class SealStore(Protocol):
     """A store of each validator's last seal (ROUND-15).

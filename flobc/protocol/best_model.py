@@ -50,6 +50,11 @@ def get_merit(header: Header, metric: ChainMetric) -> int | None:
     return value if value is None or metric.higher_is_better else -value
 
 
+def have_same_validators(first: BestModel, second: BestModel) -> bool:
+    """Return whether the same validators measured both models, so that their metrics can be compared."""
+    return first.child.header.validators == second.child.header.validators
+
+
 def choose_best(
     best: BestModel | None, parent: CertifiedHeader, child: CertifiedHeader, metric: ChainMetric = LOSS
 ) -> BestModel | None:
@@ -67,8 +72,9 @@ def choose_best(
         return best
 
     # Other validators have other data, so the comparison begins again when they change.
-    if best is None or best.child.header.validators != child.header.validators:
-        return BestModel(parent, child)
+    candidate = BestModel(parent, child)
+    if best is None or not have_same_validators(best, candidate):
+        return candidate
 
     best_merit = get_merit(best.child.header, metric)
-    return BestModel(parent, child) if best_merit is None or merit > best_merit else best
+    return candidate if best_merit is None or merit > best_merit else best

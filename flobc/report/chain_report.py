@@ -31,6 +31,7 @@ from flobc.chain.summary import (
     summarize_block,
 )
 from flobc.chain.update_readers import describe_readers
+from flobc.chain.validator_changes import list_changes
 from flobc.chain.verification import describe_old_rules
 from flobc.errors import DataError
 from flobc.protocol.blocks import Backstop, Block
@@ -83,6 +84,7 @@ class ChainSummary:
         sites: The test results at each site, if the run stored them.
         masks: Sample masks of a segmentation, if the run stored them.
         site_table: What the chain shows of each site.
+        validator_changes: The heights of the blocks that appointed other validators.
         study_facts: Names and values that describe a study. The caller adds them, because they need more than the log.
         protocol: The chain's protocol version.
     """
@@ -110,6 +112,7 @@ class ChainSummary:
     site_table: SiteTable | None = None
     study_facts: tuple[tuple[str, str], ...] = ()
     protocol: int = PROTOCOL_VERSION
+    validator_changes: tuple[int, ...] = ()
 
     @property
     def is_replayed(self) -> bool:
@@ -233,6 +236,7 @@ def read_summary(reader: ChainReader, path: Path | None, progress: Progress | No
         task=genesis.task,
         metric=genesis.metric,
         validators=len(state.validators),
+        validator_changes=tuple(list_changes(reader.light_client.reconfigurations)),
         scheme=state.params.sync.scheme,
         policy=state.params.trust.policy,
         rule=state.params.aggregation.rule,
@@ -375,7 +379,7 @@ def choose_trainers(summary: ChainSummary) -> list[TrainerSummary]:
 def _draw_block_charts(summary: ChainSummary, output: Path) -> Iterator[tuple[str, str]]:
     """Write each chart that has data as PNG and SVG. Yield the chart's title and its file name without suffix."""
     charts = (
-        _build_metric_chart(summary.blocks),
+        _build_metric_chart(summary.blocks, summary.validator_changes),
         _build_trust_chart(summary),
         _build_outcome_chart(summary.blocks),
         _build_bytes_chart(summary),
@@ -396,12 +400,14 @@ def _draw_block_charts(summary: ChainSummary, output: Path) -> Iterator[tuple[st
             yield chart.title, chart.name
 
 
-def _build_metric_chart(rows: Sequence[BlockSummary]) -> _BlockChart:
+def _build_metric_chart(rows: Sequence[BlockSummary], changes: Sequence[int]) -> _BlockChart:
     """Return the chart of the main metric on the test set, and as the validators measured it if they did."""
     metric = choose_metric(rows)
     curves: _Curves = [("test set, after the block", [row.test.get(metric) for row in rows])]
     if any(row.metric_name == metric for row in rows):
-        curves.append(("validators' median, before it", [row.metric for row in rows]))
+        for start, end in itertools.pairwise((0, *changes, rows[-1].height)):
+            name = f"other validators' median, from block {start + 1}" if start else "validators' median, before it"
+            curves.append((name, [row.metric if start < row.height <= end else None for row in rows]))
 
     file_name = re.sub(r"[^A-Za-z0-9_]+", "-", metric)  # a task can choose any name
     title = f"{_to_words(metric).capitalize()} by block"

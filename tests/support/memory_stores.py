@@ -24,6 +24,13 @@ class MemoryModelIndex:
     def __init__(self) -> None:
         self._entries: dict[int, ModelEntry] = {}
         self._best: BestModel | None = None
+        self._former_best: dict[int, bytes] = {}
+
+    def put_former_best(self, height: int, model: bytes) -> None:
+        self._former_best[height] = model
+
+    def list_former_best(self) -> dict[int, bytes]:
+        return dict(self._former_best)
 
     def put_best(self, best: BestModel) -> None:
         """Store which model is best, unless a higher one is stored."""

@@ -378,6 +378,7 @@ class RedisModelIndex:
         self._client = client
         self._key = client.key("models")
         self._best_key = client.key("best")
+        self._former_best_key = client.key("former-best")
 
     def put(self, entry: ModelEntry) -> None:
         """Store an entry."""
@@ -407,6 +408,15 @@ class RedisModelIndex:
             with suppress(RemoteProtocolError):  # the comparison then begins again
                 candidates.append(decode(BestModel, data))
         return max(candidates, key=lambda best: best.height, default=None)
+
+    def put_former_best(self, height: int, model: bytes) -> None:
+        """Store the digest of the model that was best until other validators measured the block at this height."""
+        self._client.call("HSET", self._former_best_key, height, model)
+
+    def list_former_best(self) -> dict[int, bytes]:
+        """Return what ``put_former_best`` has stored."""
+        heights = self._client.call("HKEYS", self._former_best_key)
+        return {int(height): self._client.call("HGET", self._former_best_key, height) for height in heights}
 
     def get_encoded_best(self) -> bytes | None:
         """Return the bytes of the highest entry that says which model is best, or None."""

@@ -140,6 +140,10 @@ class ChainReader(ABC):
         """
         return {}
 
+    def list_former_best(self) -> dict[int, bytes]:
+        """Return the best models of former validators, as far as they are known. See ``ModelIndex``."""
+        return {}
+
     def get_archive(self) -> ObjectStore | None:
         """Return the archive that this location's servers offer, or None. ``join_archive`` adds its blocks."""
         return None

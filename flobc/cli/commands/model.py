@@ -13,10 +13,11 @@ from typing import TYPE_CHECKING, Any, Literal
 import click
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.analysis import delivered_model
 from flobc.analysis.site_table import read_block_measurements
-from flobc.chain.best_model import describe_best, find_best, list_better_tested
+from flobc.chain.best_model import describe_best, find_only_best, list_better_tested
 from flobc.chain.certified_models import read_model
-from flobc.chain.model_folder import BLOCKS, MANIFEST, is_exported_model
+from flobc.chain.model_folder import BLOCKS, MANIFEST, PAGE, is_exported_model
 from flobc.chain.named_code import require_named_task
 from flobc.chain.offchain_metadata import load_sites
 from flobc.chain.readers import ChainReader
@@ -64,6 +65,7 @@ from flobc.preparation.stored_encoding import find_encoding_for_export, find_tes
 from flobc.protocol.best_model import get_monitored
 from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis
+from flobc.study_proof.stored_study import read_annotations
 
 if TYPE_CHECKING:
     from flobc.learning.tasks.training_overlap import Training
@@ -176,6 +178,13 @@ def choose_height(reader: ChainReader, height: Height, root: Path | None, consol
 
     For ``best``, a run's models are compared by the metric of its ``--monitor``, and those of other chains by loss.
     """
+    if height is None and root is not None and is_run_directory(root) and (root / PAGE).exists():
+        shown_height = delivered_model.choose_height(reader)
+        if shown_height != reader.height:
+            console.warn(
+                f"This is the newest model, but {root / PAGE} describes model {shown_height}; "
+                f"for that one, add --height {shown_height}."
+            )
     if height != "best":
         return height
 
@@ -185,7 +194,7 @@ def choose_height(reader: ChainReader, height: Height, root: Path | None, consol
         metric = load_settings(root, reader.genesis.params).monitor
         tests = load_tests(root)
 
-    best = find_best(reader, metric)
+    best = find_only_best(reader, metric, read_annotations(reader, root).get_name)
     console.say(f"The validators' choice has {describe_best(best, metric, reader.height)}.")
     if reader.height in list_better_tested(tests, best, get_monitored(reader.genesis, metric)):
         console.warn(

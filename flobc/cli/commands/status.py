@@ -22,6 +22,7 @@ from flobc.chain.privacy_spent import describe_spending, read_spending
 from flobc.chain.run_directory import is_run_directory, load_settings
 from flobc.chain.summary import read_header_metrics
 from flobc.chain.update_readers import describe_readers
+from flobc.chain.validator_changes import describe_departed
 from flobc.cli.chain_location import ChainLocation, chain_argument
 from flobc.cli.click_extensions import command
 from flobc.cli.model_report import print_site_measurements
@@ -88,7 +89,7 @@ def status(location: ChainLocation, console: Console) -> None:
 
     tolerance = describe_tolerance(reader, path) if has_rules else {}
     data |= tolerance
-    shown += describe_fields(tolerance)
+    shown += [*describe_fields(tolerance), *show_validation_data(reader, annotations)]
 
     coverage = find_coverage(path, location.release)
     if coverage is not None:
@@ -170,6 +171,12 @@ def describe_tolerance(reader: ChainReader, path: Path | None) -> dict[str, obje
         unused_by=unused_by,
     )
     return data
+
+
+def show_validation_data(reader: ChainReader, annotations: Annotations) -> list[tuple[str, str]]:
+    """Return which validators have left with their data, if any, as a name and a value for people."""
+    departed = describe_departed(reader.genesis, reader.find_configuration().validators, annotations.get_name)
+    return [("validation data", departed)] if departed else []
 
 
 def show_spending(spent: Mapping[bytes, float], annotations: Annotations) -> list[tuple[str, str]]:

@@ -223,6 +223,9 @@ class _StoredChain(ChainReader):
     def read_kept_best(self) -> BestModel | None:
         return self._source.stores.index.get_best()
 
+    def list_former_best(self) -> dict[int, bytes]:
+        return self._source.stores.index.list_former_best()
+
     def get_log_id(self) -> bytes:
         return self._log.topic_id
 

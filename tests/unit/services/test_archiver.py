@@ -12,9 +12,10 @@ from flobc.adapters.filesystem.object_store import FolderStore
 from flobc.analysis.contribution_statement import read_statement
 from flobc.chain.archive import archive_chain, get_part_name, list_parts
 from flobc.chain.archived_chain import join_archive, open_archive
-from flobc.chain.best_model import find_best
+from flobc.chain.best_model import find_best, list_best
 from flobc.chain.certified_models import read_model
 from flobc.chain.readers import ChainReader
+from flobc.chain.reconfiguration import Changes, build_plan, send_approvals
 from flobc.chain.verification import verify_chain
 from flobc.chain.verify_segments import Segment, verify_segments
 from flobc.errors import DataError, VerificationError
@@ -199,3 +200,25 @@ def test_invalid_archive_fails_the_verification_of_its_chain(simulation: Service
             assert chain.block(ROUNDS) is not None, "other commands still show the newest blocks"
         for path, data in contents.items():
             path.write_bytes(data)
+
+
+@pytest.mark.slow
+def test_the_best_model_of_former_validators_outlasts_pruning_and_a_lost_store(simulation: ServiceSimulation) -> None:
+    """CHAIN-35. They leave before any part is due, so the archive never had that model as its best one."""
+    simulation.keep_blocks = 2 * KEPT
+    simulation.start()
+    simulation.advance_to(BEST + 1)
+    model = read_model(SimulationReader(simulation), BEST)
+
+    state = simulation.validators[0][1].state
+    plan = build_plan(state, Changes(remove_validators=[simulation.prepared.validators[3].public_key]), state.params)
+    send_approvals(simulation.open_topics().log, state, plan, simulation.prepared.validators[:3])
+    simulation.stop_validator(3)
+    advance_archived(simulation, 5 * KEPT)
+    assert np.array_equal(simulation.open_models().get(*simulation.index.list_former_best().values()), model)
+
+    restart_with_empty_store(simulation)
+    with closing(open_whole(simulation)) as chain:
+        former, newest = list_best(chain)
+        assert former.height == BEST < newest.height
+        assert np.array_equal(read_model(chain, BEST), model)
