@@ -11,7 +11,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from flobc.chain.model_folder import is_exported_model
 from flobc.cli.click_extensions import Decorator, bundle, flag, option
 from flobc.cli.shared_options import NAME, PATH
 from flobc.config.parameters import OPTIONS, PARAMETERS, Given, Parameter, list_options
@@ -179,6 +178,8 @@ def add_own_data(given: Given, own_data: OwnData, task_or_data: str | None = Non
         data = find_data(task_or_data)
         if data is None:
             given = {**given, "task": task_or_data}
+
+    from flobc.chain.model_folder import is_exported_model  # noqa: PLC0415 - the help loads no part of a chain
 
     # A no-code task names an export itself. With any other start, only the maker of the genesis reads the model.
     start = own_data.start_from

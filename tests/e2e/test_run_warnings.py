@@ -16,7 +16,8 @@ def build_model():
     return nn.Sequential(nn.TransformerEncoderLayer(8, 2, 16, 0.0, batch_first=True), nn.Flatten(), nn.Linear(24, 2))
 
 examples = Examples(np.random.default_rng(0).standard_normal((60, 3, 8), np.float32), np.arange(60) % 2)
-task = TorchTask("attention", build_model, lambda source: Splits(examples, examples, examples))
+test = Examples(-examples.features, examples.labels)
+task = TorchTask("attention", build_model, lambda source: Splits(examples, examples, test))
 run(task=task, trainers=2, validators=1, rounds=1)
 assert task.prefers_many(examples)
 """

@@ -11,6 +11,7 @@ import pytest
 from playwright.sync_api import expect
 
 from flobc.adapters.filesystem.key_files import load_key_file
+from flobc.chain.best_model import find_best
 from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.errors import UsageError
@@ -105,7 +106,9 @@ def test_operators_change_rules_and_remove_a_trainer(system: WholeSystem, tmp_pa
     ask(capsys, "up", "--dir", root, "--aggregator", "median", "--learning-rate", "0.03")
     assert ask(capsys, "ops", "reconfigure", "status", ledger)["training"]["learning_rate"] == 0.03
 
-    best = ask(capsys, "model", "export", ledger, "--height", "best", "--out", tmp_path / "best.safetensors")
+    with closing(open_chain(root)) as reader:
+        best_height = find_best(reader).height  # of the newest validators, whom the test before has appointed
+    best = ask(capsys, "model", "export", ledger, "--height", best_height, "--out", tmp_path / "best.safetensors")
     with closing(open_chain(root)) as reader:
         assert reader.read_kept_best().height >= best["height"] > 0
 

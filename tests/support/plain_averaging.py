@@ -11,9 +11,15 @@ from flobc.learning.frameworks.pytorch.model_factory import find_dtype
 from flobc.learning.frameworks.pytorch.objectives import Objective, count_answers
 from flobc.learning.frameworks.pytorch.predictions import count_correct
 from flobc.learning.frameworks.pytorch.task import TorchTask
-from flobc.learning.task_api.task import Evaluation, Task, TrainSettings
+from flobc.learning.task_api.task import Evaluation, Examples, Task, TrainSettings
 from flobc.node.seeds import derive_seed
-from flobc.preparation.data_shards import build_shards
+from flobc.preparation.data_shards import Shards, build_shards
+from flobc.preparation.held_out import hold_out
+
+
+def select_test(task: Task, shards: Shards) -> Examples:
+    """Return the examples on which a run tests, which are no copies of training examples."""
+    return shards.test if shards.splits is None else hold_out(None, task, shards.splits).splits.test
 
 
 def average_plainly(task: Task, settings: ResolvedSettings) -> Evaluation:
@@ -28,7 +34,7 @@ def average_plainly(task: Task, settings: ResolvedSettings) -> Evaluation:
 
     dtype = find_dtype(model)
     cpu = torch.device("cpu")
-    test = load_batch(shards.test, cpu, task.input_shape, dtype)
+    test = load_batch(select_test(task, shards), cpu, task.input_shape, dtype)
     feed_few(model, test, objective)
     parts = [load_batch(shard, cpu, task.input_shape, dtype) for shard in shards.trainers]
 

@@ -25,7 +25,7 @@ from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.task_api.task import Evaluation, Task
 from flobc.model_export.export import export_model
 from flobc.preparation.data_shards import build_shards
-from tests.support.plain_averaging import average_plainly, evaluate_plainly, feed_few
+from tests.support.plain_averaging import average_plainly, evaluate_plainly, feed_few, select_test
 from tests.zoo.architectures import ZOO, Architecture
 from tools.generated import ROOT
 
@@ -105,7 +105,8 @@ def _draws(architecture: Architecture) -> bool:
 
 def _evaluate_file(task: TorchTask, settings: ResolvedSettings, file: Path) -> Evaluation:
     model = task.build_model()
-    test = load_batch(build_shards(settings, task).test, torch.device("cpu"), task.input_shape, find_dtype(model))
+    examples = select_test(task, build_shards(settings, task))
+    test = load_batch(examples, torch.device("cpu"), task.input_shape, find_dtype(model))
     objective = build_objective(task.loss)
     feed_few(model, test, objective)
     model.load_state_dict(load_file(file), strict=True)

@@ -36,6 +36,7 @@ SAMPLES = {
     "validator_partition": "dirichlet:0.5",
     "attack": "gaussian:std=0.05@0.3",
     "data_dir": "/data",
+    "start_from": "/earlier",
     "device": "cuda:1",
     "preset": "paper",
     "selection": "mine:select#" + 64 * "0",

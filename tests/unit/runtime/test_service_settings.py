@@ -62,7 +62,8 @@ WRONG = [
 
 
 @pytest.fixture(autouse=True)
-def environment(monkeypatch: pytest.MonkeyPatch) -> None:
+def environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.chdir(tmp_path)  # a service locks its data directory
     for name, value in GOOD.items():
         monkeypatch.setenv(f"FLOBC_{name}", value)
 

@@ -64,7 +64,7 @@ def test_invalid_code_of_a_service(folder: Path, role: str) -> None:
 def test_invalid_code_of_a_command(folder: Path, line: str) -> None:
     done = run(folder, "flobc.cli.main", *line.split())
     assert done.returncode == 2
-    assert SENTENCE in done.stderr
+    assert "The code of the task task.py has changed since the run began, in task.py" in done.stderr
     assert not (folder / MARKER).exists()
 
 

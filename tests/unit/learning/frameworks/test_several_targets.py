@@ -95,14 +95,18 @@ def test_each_image_has_its_own_number_of_boxes(batch_size):
         pairs = zip(outputs, labels, strict=True)
         return sum((found["boxes"] - wanted["boxes"]).abs().sum() for found, wanted in pairs) / len(labels)
 
-    items = [(row, describe(row, 1 + index % 3)) for index, row in enumerate(ROWS[:12])]
-    loader = DataLoader(items, batch_size, collate_fn=lambda batch: tuple(zip(*batch, strict=True)))
+    def build_loader(rows):
+        items = [(row, describe(row, 1 + index % 3)) for index, row in enumerate(rows)]
+        return DataLoader(items, batch_size, collate_fn=lambda batch: tuple(zip(*batch, strict=True)))
+
+    loader = build_loader(ROWS[:12])
+    splits = Splits(build_loader(ROWS[12:24]), loader, loader)
     detection = import_module("torchmetrics.detection")  # the import takes seconds
     metrics = {"overlap": detection.IntersectionOverUnion(), "distance": distance}
-    task = TorchTask("t", lambda: Detector(4, 4), lambda _: Splits(*[loader] * 3), loss=distance, metrics=metrics)
+    task = TorchTask("t", lambda: Detector(4, 4), lambda _: splits, loss=distance, metrics=metrics)
     result = run_briefly(task=task)
 
-    images, labels = loader.collate_fn(items)
+    images, labels = loader.collate_fn(loader.dataset)
     outputs = result.model(images)
     last = result.history[-1]
     assert [last["loss"], last["distance"]] == pytest.approx([distance(outputs, labels).item()] * 2, abs=1e-5)
