@@ -48,7 +48,7 @@ def join_archive(rest: ChainReader, store: ObjectStore | None = None) -> ChainRe
         return rest
 
     try:
-        archive = _Archive(found_store)
+        archive = ArchiveParts(found_store)
         if not archive.parts:
             return rest
         if archive.height + 1 >= rest.first or rest.block(archive.height + 1) is not None:
@@ -78,7 +78,7 @@ def open_archive(store: ObjectStore) -> ChainReader:
         UsageError: The archive is empty, or cannot be listed.
         DataError: A part is damaged.
     """
-    archive = _Archive(store)
+    archive = ArchiveParts(store)
     if not archive.parts:
         raise UsageError(f"There is no archive in {store.name} yet; write one with: flobc chain archive")
     chain = ArchivedChain(archive.parts[-1].open(), archive, store)
@@ -99,7 +99,7 @@ def _split_at_last_gap(store: ObjectStore) -> tuple[range, list[Segment]]:
     return gap, parts
 
 
-class _Archive:
+class ArchiveParts:
     """The consecutive parts of an archive. One is open at a time, because blocks are mostly read in order."""
 
     def __init__(self, store: ObjectStore) -> None:
@@ -110,16 +110,24 @@ class _Archive:
 
     @property
     def height(self) -> int:
-        return self.parts[-1].height
+        """The height of the newest archived block, or 0."""
+        return self.parts[-1].height if self.parts else 0
 
     def refresh(self) -> None:
         """Add the parts that were written since."""
         _, parts = _split_at_last_gap(self.store)
-        self.parts += [part for part in parts if part.height > self.height]
+        with self._lock:
+            self.parts += [part for part in parts if part.height > self.height]
+
+    def find_block(self, height: int) -> Block | None:
+        """Return a block, also from a part that was written just now, or None."""
+        if height > self.height:
+            self.refresh()
+        return self.read(height, lambda part: part.block(height))
 
     def read[T](self, height: int, read: Callable[[ChainReader], T]) -> T | None:
         """Return what ``read`` finds in the part with this block, or None if no part has the block."""
-        if not self.parts[0].first <= height <= self.height:
+        if not self.parts or not self.parts[0].first <= height <= self.height:
             return None
 
         part = self.parts[bisect_left(self.parts, height, key=lambda part: part.height)]
@@ -130,6 +138,7 @@ class _Archive:
             return read(self._open[1])
 
     def find_model(self, digest: bytes) -> Vector | None:
+        """Return a model that any part has, or None."""
         height = self._heights_by_model.get(get_model_entry(digest))
         return None if height is None else self.read(height, lambda part: part.model(digest))
 
@@ -143,6 +152,7 @@ class _Archive:
         return heights
 
     def close(self) -> None:
+        """Close the open part."""
         if self._open is not None:
             self._open[1].close()
             self._open = None
@@ -157,7 +167,7 @@ class ArchivedChain(ChainReader):
 
     is_excerpt = True
 
-    def __init__(self, rest: ChainReader, archive: _Archive, store: ObjectStore | None) -> None:
+    def __init__(self, rest: ChainReader, archive: ArchiveParts, store: ObjectStore | None) -> None:
         with closing(archive.parts[0].open()) as oldest:
             if oldest.genesis != rest.genesis:
                 raise DataError(f"{oldest.name} belongs to another chain; move it out of this archive.")

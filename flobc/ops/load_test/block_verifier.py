@@ -34,17 +34,26 @@ class BlockVerifier:
         ledger: The source of the blocks.
         start: The height of the last block that is not verified in full. Its certificate proves the blocks before it.
         get_height: Returns the height of the chain's newest block.
+        find_archived: Returns a block that ledgers have deleted, as during a long measurement, or None.
 
     Raises:
         VerificationError: If the block at ``start`` is not certified.
         TransientError: If no ledger has it.
     """
 
-    def __init__(self, genesis: Genesis, ledger: LedgerPeer, start: int, get_height: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        genesis: Genesis,
+        ledger: LedgerPeer,
+        start: int,
+        get_height: Callable[[], int],
+        find_archived: Callable[[int], Block | None] = lambda _: None,
+    ) -> None:
         self.start = start
         self._genesis = genesis
         self._ledger = ledger
         self._get_height = get_height
+        self._find_archived = find_archived
         self._client = build_light_client(genesis, ledger)
         if start > 0:
             block = self._fetch(start)
@@ -121,7 +130,7 @@ class BlockVerifier:
                     return
 
     def _fetch(self, height: int) -> Block:
-        block = self._ledger.get_block(height)
+        block = self._ledger.get_block(height) or self._find_archived(height)
         if block is None:
             raise TransientError(f"No ledger has block {height}; see the ledgers' logs.", delay_s=1.0)
         return block

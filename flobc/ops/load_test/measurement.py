@@ -21,6 +21,7 @@ from flobc.adapters.filesystem.text_files import load_json_lines
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.kafka import KafkaTopic
 from flobc.adapters.prometheus.metric_definitions import Phase
+from flobc.chain.archived_chain import ArchiveParts
 from flobc.chain.readers.remote_ledgers import LedgerReader
 from flobc.errors import UsageError, VerificationError
 from flobc.ops.load_test.backstop import has_backstop
@@ -221,7 +222,9 @@ def open_step_runner(
         arrivals = stack.enter_context(BlockArrivals(reader))  # closes the reader on exit
 
         start_height = 0 if system.is_new else _choose_start_height(reader)
-        verifier = stack.enter_context(BlockVerifier(genesis, ledger, start_height, lambda: arrivals.height))
+        archive = stack.enter_context(closing(ArchiveParts(ledger.get_archive())))
+        verifier = BlockVerifier(genesis, ledger, start_height, lambda: arrivals.height, archive.find_block)
+        stack.enter_context(verifier)
 
         delivery = None
         if system.kafka is not None:

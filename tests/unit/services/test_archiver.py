@@ -4,6 +4,7 @@ import shutil
 import threading
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -11,7 +12,7 @@ import pytest
 from flobc.adapters.filesystem.object_store import FolderStore
 from flobc.analysis.contribution_statement import read_statement
 from flobc.chain.archive import archive_chain, get_part_name, list_parts
-from flobc.chain.archived_chain import join_archive, open_archive
+from flobc.chain.archived_chain import ArchiveParts, join_archive, open_archive
 from flobc.chain.best_model import find_best, list_best
 from flobc.chain.certified_models import read_model
 from flobc.chain.readers import ChainReader
@@ -19,6 +20,7 @@ from flobc.chain.reconfiguration import Changes, build_plan, send_approvals
 from flobc.chain.verification import verify_chain
 from flobc.chain.verify_segments import Segment, verify_segments
 from flobc.errors import DataError, VerificationError
+from flobc.ops.load_test.block_verifier import BlockVerifier
 from flobc.protocol import best_model
 from flobc.protocol.blocks import Header
 from flobc_ledger.pruning import Pruner
@@ -222,3 +224,16 @@ def test_the_best_model_of_former_validators_outlasts_pruning_and_a_lost_store(s
         former, newest = list_best(chain)
         assert former.height == BEST < newest.height
         assert np.array_equal(read_model(chain, BEST), model)
+
+
+@pytest.mark.slow
+def test_a_load_test_verifies_blocks_that_were_deleted_during_its_measurement(simulation: ServiceSimulation) -> None:
+    simulation.start()
+    ledger = Mock(get_block=simulation.blocks.get)
+    with closing(ArchiveParts(simulation.archive)) as archive:
+        verifier = BlockVerifier(simulation.genesis, ledger, 0, lambda: 0, archive.find_block)
+        with verifier, verifier.pausing():
+            advance_until_pruned(simulation)
+            assert simulation.blocks.get(1) is None
+            verifier.catch_up(ROUNDS)
+    assert verifier.decisions.height == ROUNDS
