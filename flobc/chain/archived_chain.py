@@ -205,8 +205,7 @@ class ArchivedChain(ChainReader):
             else:
                 if block is not None or height >= self._rest.first:
                     return block
-                self._archive.refresh()
-        return self._archive.read(height, lambda part: part.block(height))
+        return self._archive.find_block(height)
 
     def model(self, digest: bytes) -> Vector | None:
         """Return a model of shape (D,), or None."""

@@ -28,8 +28,7 @@ def name_validators(validators: Sequence[bytes], get_name: Callable[[bytes], str
 
 def describe_departed(genesis: Genesis, validators: Sequence[bytes], get_name: Callable[[bytes], str]) -> str:
     """Return a clause on the first validators that are not among ``validators``, or an empty text if all are."""
-    present_names = set(map(get_name, validators))  # a validator keeps its name and its data when its key is replaced
-    departed = [key for key in genesis.validators if get_name(key) not in present_names]
+    departed = [key for key in genesis.validators if key not in validators]
     if not departed:
         return ""
     return (
