@@ -292,7 +292,7 @@ WRITING_COMMANDS = [
     "ops kafka --dir {busy}",
     "ops load-test {plan} --out {busy}",
     "ops load-test {plan} --out out --dir {busy}",
-    "experiment codec --quick --out {busy}",
+    "experiment scale --quick --out {busy}",
     "search-attacks --task synthetic --out {busy}",
     "chain report {run} --out {busy}",
     "chain archive {run} --out {busy}",
