@@ -13,6 +13,7 @@
     ├── UsageError              the user asked for something impossible: print the message, exit with status 2
     │   ├── MissingExtraError   an optional package is not installed; also an ImportError
     │   ├── ParameterError      the value of one parameter cannot be applied
+    │   ├── DecisionError       the user must choose how to go on: print the message and a command for each choice
     │   └── DataError           a file or data set is missing, unreadable or malformed
     │       └── VersionError    intact data needs another release: exit with status 5 if it is old, 6 if it is unknown
     └── VerificationError       a chain is invalid: print height and rule, exit with status 3
@@ -21,6 +22,8 @@
 
 import sysconfig
 import traceback
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 MAX_QUOTED = 200
 """An error quotes at most this many characters of received data, because errors are written to logs."""
@@ -152,6 +155,23 @@ class ParameterError(UsageError):
     def __init__(self, parameter: str, sentence: str) -> None:
         super().__init__(sentence)
         self.parameter = parameter
+
+
+class Choice(NamedTuple):
+    """One way to go on: what it means, and the values that it gives to the command's options."""
+
+    meaning: str
+    options: Mapping[str, str]
+
+
+class DecisionError(UsageError):
+    """Nothing begins until the user repeats the request with one of the ``choices``. ``evidence`` says why."""
+
+    def __init__(self, evidence: str, choices: Sequence[Choice]) -> None:
+        ways = (f"{meaning}: {' '.join(map(' '.join, options.items()))}." for meaning, options in choices)
+        super().__init__(f"{evidence} Then decide. {' '.join(ways)}")
+        self.evidence = evidence
+        self.choices = choices
 
 
 class DataError(UsageError):

@@ -179,6 +179,18 @@ class SiteTable:
     metric: str
     lost_weights: tuple[LostWeight, ...] = ()
 
+    def describe_neglected(self) -> str:
+        """Return what results must say first if a site has lost weight, or else an empty text.
+
+        >>> row = SiteRow("west", "ab", 500, True, 300, 0.05, 0.25, None, None, False, "lost_weight")
+        >>> loss = LostWeight("ab", 1, 10, 0.2, "low_trust", "scores lowered its trust", False, ())
+        >>> SiteTable(1, 10, (row,), "accuracy", (loss,)).describe_neglected()
+        'The model may not fit west, whose updates lost weight in the training.'
+        """
+        trainers = {loss.trainer for loss in self.lost_weights}
+        names = ", ".join(row.site for row in self.rows if row.trainer in trainers)
+        return f"The model may not fit {names}, whose updates lost weight in the training." if names else ""
+
 
 def describe_cells(table: SiteTable | None, tests: SiteTests | None = None) -> str:
     """Return the sentences that say what the numbers of ``list_cells`` are."""

@@ -19,9 +19,10 @@ code  meaning
 import errno
 import gc
 import os
+import shlex
 import signal
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from types import FrameType
@@ -32,6 +33,7 @@ from click.shell_completion import shell_complete
 
 from flobc.cli.commands.registry import COMPLETION_VARIABLE, program
 from flobc.errors import (
+    DecisionError,
     FlobcError,
     IncompleteError,
     UsageError,
@@ -158,6 +160,8 @@ def carry_out(arguments: Sequence[str], stop: StopSignal) -> int:
     except BrokenPipeError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # avoids the interpreter's error at exit
         return EXIT_BROKEN_PIPE
+    except DecisionError as error:
+        return ask_for_decision(error, arguments)
     except UsageError as error:
         return complain(str(error), error.exit_code if isinstance(error, VersionError) else EXIT_USAGE)
     except VerificationError as error:
@@ -191,6 +195,31 @@ def invoke(arguments: Sequence[str]) -> int:
     except click.UsageError as error:
         raise UsageError(f"{error.format_message()} See: flobc --help") from None
     return 0
+
+
+def ask_for_decision(error: DecisionError, arguments: Sequence[str]) -> int:
+    """Print why the user must decide, and the whole command for each choice. Return the exit code."""
+    code = complain(f"{error.evidence} Then decide.", EXIT_USAGE)
+    for meaning, options in error.choices:
+        command = shlex.join(["flobc", *replace_options(arguments, options)])
+        print(f"  {meaning}:\n    {show_text(command)}", file=sys.stderr)
+    return code
+
+
+def replace_options(arguments: Sequence[str], options: Mapping[str, str]) -> Iterator[str]:
+    """Yield a command line's arguments with these values of options.
+
+    >>> list(replace_options(["run", "--trainers", "4", "--seed=1", "digits"], {"--trainers": "3", "--seed": "2"}))
+    ['run', 'digits', '--trainers', '3', '--seed', '2']
+    """
+    remaining = iter(arguments)
+    for argument in remaining:
+        if argument in options:
+            next(remaining)  # its value
+        elif argument.partition("=")[0] not in options:
+            yield argument
+    for option in options.items():
+        yield from option
 
 
 def complain(sentence: str, code: int) -> int:

@@ -14,7 +14,7 @@ from typing import Any
 from flobc.cli.click_extensions import Decorator, bundle, flag, option
 from flobc.cli.shared_options import NAME, PATH
 from flobc.config.parameters import OPTIONS, PARAMETERS, Given, Parameter, list_options
-from flobc.config.value_types import accept_plain, expand_path, text
+from flobc.config.value_types import NO_TRAINERS, accept_plain, expand_path, text
 from flobc.errors import UsageError
 from flobc.learning.data.loader import TABLES, DataOptions, count_groups, list_chat_files
 from flobc.learning.data.partitioning import BY_SITE
@@ -229,6 +229,8 @@ def _imply_partition(num_groups: int, given: Given, *, as_study: bool) -> dict[s
     """
     if not num_groups:
         return {}
+    if given.get("leave_out", NO_TRAINERS) != NO_TRAINERS:  # a name may have commas, so the user's number counts first
+        num_groups = given.get("trainers", max(1, num_groups - len(given["leave_out"].split(","))))
     if num_groups > _MAX_TRAINERS:
         return {"partition": "groups"}
 

@@ -60,7 +60,7 @@ from flobc.study_proof.documents import explaining, validate_names, validate_tex
 from flobc.study_proof.records import Proposal
 from flobc.text.formatting import show_text
 
-_WEEK_MS = 7 * 24 * 3_600_000
+ANSWER_WITHIN_MS = 7 * 24 * 3_600_000
 _BY_MEMBERS = "the sites that consent are the members; leave it out, or choose them with --sites"
 _REFUSED = {
     **NOT_FOR_SYSTEMS,
@@ -70,6 +70,8 @@ _REFUSED = {
     **dict.fromkeys(("--min-updates", "--min-attendance"), "--min-sites sets it; use that"),
     "--data-dir": "--data names the examples from which the model is described; use that",
     "--task": "the task follows the study's name; write flobc study propose NAME TASK",
+    "--accept-sites": "the sites measure the first model before they consent; leave it out until flobc study start",
+    "--leave-out": "--sites names the invited sites; use that",
     "--attack": "services contain no attacks; leave it out, or use flobc run",
 }
 _AMONG_TERMS = ("sizes", "known_to_differ", "common_examples")
@@ -196,7 +198,7 @@ _terms_options = bundle(
         "--answer-within",
         duration(1000),
         "time for answers (default: a week)",
-        default=_WEEK_MS,
+        default=ANSWER_WITHIN_MS,
         show_default=False,
         section=_TERMS,
     ),

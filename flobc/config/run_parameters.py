@@ -94,6 +94,22 @@ class ResolvedSettings:
         names("sites' names or trainers' numbers"),
         read_if=(when("scoring", "joint"), when("trust", "penalty")),
     )
+    accept_sites: str = _declare(
+        _RUN,
+        NO_TRAINERS,
+        "sites with which to begin although the first model serves them far worse than the others; they may lose "
+        "their weight",
+        names("sites' names"),
+        read_if=(when("scoring", "joint"), when("trust", "penalty")),
+        refused={"simulation": "a scenario begins whatever the first model does"},
+    )
+    leave_out: str = _declare(
+        _RUN,
+        NO_TRAINERS,
+        "sites whose data neither trains nor validates; the model is only tested there",
+        names("sites' names"),
+        refused={"system": "each service reads the data itself, so remove such a site from the data"},
+    )
     rounds: int = _declare(
         _RUN,
         10,

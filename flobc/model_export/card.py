@@ -9,7 +9,7 @@ from typing import Any
 from flobc.analysis.absences import read_attendance, read_trainer_rounds
 from flobc.analysis.contribution_statement import build_card_section
 from flobc.analysis.problem_notices import list_site_warnings
-from flobc.analysis.site_table import describe_cells, list_cells, read_site_table
+from flobc.analysis.site_table import SiteTable, describe_cells, list_cells, read_site_table
 from flobc.chain.annotations import Annotations, SiteNodes, StudySummary
 from flobc.chain.first_model import starts_from_model
 from flobc.chain.privacy_spent import describe_uncounted, read_spending
@@ -65,16 +65,22 @@ def build_card(
     # Front matter is only recognised at the top of a file.
     front_matter = _METADATA.match(library_card)
     text_start = front_matter.end() if front_matter else 0
+    all_sites = annotations.sites or sites
+    table = read_site_table(reader, all_sites, height)
+    neglected = "" if table is None else escape_markdown(table.describe_neglected())
     sections = [
         library_card[:text_start],
-        f"# Model of height {height}\n\nThis model was trained with FLoBC on the chain "
+        f"# Model of height {height}",
+        neglected and f"**{neglected}**",
+        "This model was trained with FLoBC on the chain "
         f"`{manifest['chain']}`, whose task is `{manifest['task']}`. The file `flobc.json` contains its certificate. "
         "Check this folder with `flobc verify`.",
     ]
 
     if study is not None:
         sections.append(_describe_study(study))
-    sections.append(_describe_sites(reader, annotations.sites or sites, height))
+    if table is not None:
+        sections.append(_describe_sites(reader, table, all_sites, height))
     if sites and study is None:
         sections.append("The chain does not certify the names of the sites.")
 
@@ -119,12 +125,8 @@ def add_ends(card: str, ends: Iterable[tuple[str, str]]) -> str:
     return f"{before}\nThe sites have signed how their part ended:\n\n{items}\n{found}{after}"
 
 
-def _describe_sites(reader: ChainReader, sites: Sequence[SiteNodes], height: int) -> str:
-    """Return the card's section with the table of sites and its warnings, or an empty text if there is no table."""
-    table = read_site_table(reader, sites, height)
-    if table is None:
-        return ""
-
+def _describe_sites(reader: ChainReader, table: SiteTable, sites: Sequence[SiteNodes], height: int) -> str:
+    """Return the card's section with the table of sites and its warnings."""
     cells = "\n".join(build_table(*list_cells(table)))
     paragraphs = ["## Sites", describe_cells(table), cells, *list_site_warnings(table)]
 

@@ -11,6 +11,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.chain.liar_tolerance import describe_liar_tolerance
+from flobc.config.process_names import name_by_number
 from flobc.config.run_parameters import ResolvedSettings, describe_site_scores
 from flobc.config.shard_assignment import ShardAssignment
 from flobc.config.value_types import FROM_DATA, NO_COMMON_EXAMPLES, NO_TRAINERS, expand_path
@@ -36,6 +37,7 @@ from flobc.learning.task_api.task import DataSource, Examples, Indices, Splits, 
 from flobc.learning.task_api.validation_budget import describe_sample, get_sample_size
 from flobc.node.seeds import derive_seed
 from flobc.preparation.resolve import TASK
+from flobc.preparation.site_names import select_sites
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import is_trust_by_evidence
 
@@ -62,7 +64,7 @@ class LazyShards(Sequence[Examples]):
     def __init__(
         self, examples: Examples, scheme: ShardScheme, rows: list[Indices], groups: npt.NDArray[np.str_] | None
     ) -> None:
-        self._examples = examples
+        self.examples = examples
         self.scheme = scheme
         self.rows = rows
         self._copies: WeakValueDictionary[int, Examples] = WeakValueDictionary()
@@ -80,17 +82,17 @@ class LazyShards(Sequence[Examples]):
 
     def __getitem__(self, index: int) -> Examples:  # type: ignore[override]
         if self.scheme.name == "shared":
-            return self._examples
+            return self.examples
 
         shard = self._copies.get(index)
         if shard is None:
-            shard = self._examples[self.rows[index]]
+            shard = self.examples[self.rows[index]]
             self._copies[index] = shard
         return shard
 
     def find_nonfinite_value(self, index: int) -> str | None:
         """Return the place of a value in a shard that is not finite, or None. Rows are counted in the whole data."""
-        return find_nonfinite_value(self._examples, self.rows[index])
+        return find_nonfinite_value(self.examples, self.rows[index])
 
 
 @dataclass(frozen=True)
@@ -252,6 +254,8 @@ def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards, gene
 
     if settings.known_to_differ != NO_TRAINERS:
         notes.append(f"known to differ, so low scores cost no trust: {settings.known_to_differ}")
+    if settings.leave_out != NO_TRAINERS:
+        notes.append(f"left out, so the model is only tested there: {settings.leave_out}")
     if settings.validator_partition in (BY_SITE, "groups"):
         note = describe_site_scores(settings.params, settings.validators)
         if note:
@@ -274,18 +278,12 @@ def _advise_on_sites(settings: ResolvedSettings, shards: Shards) -> str | None:
         return None
 
     assert isinstance(shards.trainers, LazyShards)
-    assert shards.splits is not None
     rows_by_site = {name: rows for (name,), rows in zip(groups, shards.trainers.rows, strict=True)}
-    clauses = find_unusual_sites(compute_site_statistics(shards.splits.train, rows_by_site))
+    clauses = find_unusual_sites(compute_site_statistics(shards.trainers.examples, rows_by_site))
 
-    # The option separates names with commas, but a name may contain some. So a site is named if all its parts are.
-    option_parts = _split_at_commas(settings.known_to_differ)
-    named_sites = [name for name in rows_by_site if _split_at_commas(name) <= option_parts]
+    trainer_names = (name_by_number("trainer", index) for index in range(len(groups)))
+    named_sites = select_sites("known_to_differ", settings.known_to_differ, rows_by_site, trainer_names)
     return advise_known_to_differ(clauses, named_sites)
-
-
-def _split_at_commas(text: str) -> set[str]:
-    return {part.strip() for part in text.split(",")}
 
 
 def _describe_groups(role: str, shards: Sequence[Examples]) -> list[str]:
@@ -390,12 +388,44 @@ def build_shards(settings: ResolvedSettings, task: Task) -> Shards:
         )
 
     splits = _load_splits(task, settings.data_directory, settings.seed)
-    trainers = _deal_training(splits, settings.trainers, settings.partition, settings.seed)
+    used = _leave_out(splits, list_left_out(settings, splits))
+    trainers = _deal_training(used, settings.trainers, settings.partition, settings.seed)
     validators = _deal_validation(
-        splits, settings.validators, settings.partition, settings.validator_partition, settings.seed
+        used, settings.validators, settings.partition, settings.validator_partition, settings.seed
     )
-    common_examples = find_common_examples(settings, task, splits)
+    common_examples = find_common_examples(settings, task, used)
     return Shards(trainers, validators, splits.test, splits.test_groups, splits, common_examples)
+
+
+def list_left_out(settings: ResolvedSettings, splits: Splits) -> list[str]:
+    """Return the sites of ``--leave-out``.
+
+    Raises:
+        ParameterError: If the data has no such site.
+    """
+    if settings.leave_out == NO_TRAINERS:
+        return []
+    return select_sites("leave_out", settings.leave_out, () if splits.groups is None else np.unique(splits.groups))
+
+
+def _leave_out(splits: Splits, sites: Sequence[str]) -> Splits:
+    """Return the data without the training and validation examples of these sites."""
+    if not sites:
+        return splits
+
+    def keep_others(examples: Examples, groups: npt.NDArray[np.str_] | None) -> tuple[Examples, npt.ArrayLike | None]:
+        if groups is None:
+            raise UsageError(
+                "--leave-out needs the group of each validation example; pass validation_groups to Splits."
+            )
+        rows = np.flatnonzero(~np.isin(groups, sites))
+        if not len(rows):
+            raise UsageError("--leave-out leaves no site to train and validate; name fewer sites.")
+        return examples[rows], groups[rows]
+
+    train, groups = keep_others(splits.train, splits.groups)
+    validation, validation_groups = keep_others(splits.validation, splits.validation_groups)
+    return Splits(train, validation, splits.test, groups=groups, validation_groups=validation_groups)
 
 
 def find_common_examples(

@@ -3,7 +3,6 @@
 import dataclasses
 import hashlib
 import logging
-from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -15,7 +14,7 @@ from flobc.chain.seeded_keys import SEEDED_SALT, derive_identity
 from flobc.config.process_names import name_by_number
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import NO_SIZES, NO_TRAINERS, SHARD_SIZES
-from flobc.errors import ParameterError, UsageError
+from flobc.errors import UsageError
 from flobc.learning.data.task_uri import ENCODING
 from flobc.learning.data.task_uri import resolve as resolve_path
 from flobc.learning.privacy.dp_sgd import require_gradients
@@ -60,6 +59,7 @@ from flobc.preparation.earlier_model import (
 from flobc.preparation.member_names import NO_NAMES, GivenNames, name_members
 from flobc.preparation.presets import WARNINGS
 from flobc.preparation.resolve import CHUNK_SIZE, describe_params, fit_to_model
+from flobc.preparation.site_names import select_sites
 from flobc.protocol.chain_metric import validate_metric
 from flobc.protocol.consensus.trainer_sampling import count_sample
 from flobc.protocol.genesis import (
@@ -209,7 +209,7 @@ def find_agreements(
 
     groups = get_groups(trainer_shards)
     if groups:
-        differing_numbers = _find_trainers(differing_names, groups)
+        differing_numbers = _find_trainers(settings.known_to_differ, groups)
     else:
         differing_numbers = [int(name.removeprefix("trainer-")) for name in differing_names]
     differing_keys = [keys[number] for number in differing_numbers]
@@ -220,44 +220,13 @@ def find_agreements(
     return Agreements(dict(zip(keys, sizes, strict=True)), differing_keys)
 
 
-def _find_trainers(names: Sequence[str], groups: Sequence[Sequence[str]]) -> list[int]:
-    """Return the numbers of the trainers that have the sites which --known-to-differ names.
-
-    The option's value was split at its commas, but a site's name may contain commas too. So a site counts as named if
-    ``names`` has every part of its name.
-
-    Args:
-        names: The parts of the option's value.
-        groups: The names of each trainer's sites, in the order of the trainers' numbers.
-
-    Raises:
-        ParameterError: If a name belongs to no site, or it is unclear whether a site is meant.
-    """
+def _find_trainers(known_to_differ: str, groups: Sequence[Sequence[str]]) -> list[int]:
+    """Return the numbers of the trainers that have the named sites. ``groups`` are the sites of each trainer."""
     trainer_by_site = {str(site): index for index, sites in enumerate(groups) for site in sites}
-    shown_sites = ", ".join(sorted(trainer_by_site)[:10]) + (", ..." if len(trainer_by_site) > 10 else "")
-
     # A trainer with several sites is named by its number, and notices propose that name.
     numbered_trainers = {name_by_number("trainer", index): index for index in range(len(groups))}
-    trainer_by_site = numbered_trainers | trainer_by_site
-    name_parts = {site: {part.strip() for part in site.split(",")} for site in trainer_by_site}
-    named_sites = [site for site in trainer_by_site if name_parts[site].issubset(names)]
-    sites_per_part = Counter(part for site in named_sites for part in name_parts[site])
-
-    unknown_names = ",".join(name for name in names if name not in sites_per_part)
-    if unknown_names:
-        raise ParameterError(
-            "known_to_differ",
-            f"--known-to-differ names {unknown_names!r}, but the data has no such site; choose from {shown_sites}.",
-        )
-
-    # A site is ambiguous if every part of its name also belongs to another named site.
-    for site in named_sites:
-        if all(sites_per_part[part] > 1 for part in name_parts[site]):
-            raise ParameterError(
-                "known_to_differ",
-                f"--known-to-differ may or may not mean {site!r}; remove commas from the sites' names.",
-            )
-    return [trainer_by_site[site] for site in named_sites]
+    named_sites = select_sites("known_to_differ", known_to_differ, trainer_by_site, numbered_trainers)
+    return [(numbered_trainers | trainer_by_site)[site] for site in named_sites]
 
 
 def build_genesis(

@@ -11,8 +11,9 @@ from flobc.config.run_parameters import Purpose
 from flobc.errors import ParameterError
 from flobc.preparation.earlier_model import EarlierChain, read_earlier_model
 
-_NEVER_INHERITED = ("start_from", "attack", "dp_noise_multiplier", "schedule_rounds")
-"""An attack is an experiment on one chain. The other two were chosen for that chain's number of rounds."""
+_NEVER_INHERITED = ("start_from", "attack", "accept_sites", "dp_noise_multiplier", "schedule_rounds")
+"""An attack is an experiment on one chain, and a site was accepted for its first model. The other two were chosen for
+that chain's number of rounds."""
 _TRAINING_LENGTHS = {"epochs", "steps"}
 
 

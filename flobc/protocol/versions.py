@@ -13,7 +13,7 @@ from flobc.version import __version__
 PROTOCOL_VERSION = 13
 """Raise it when a rule that can change a block differs from the last release's (CHAIN-31). See tests/chains."""
 
-PAGE_FORMAT = 3
+PAGE_FORMAT = 4
 """Raise it when the same reports give another results page or other tables than in the last release (RESULTS-13)."""
 
 FORMATS = {
@@ -24,7 +24,7 @@ FORMATS = {
     "flobc-study": 1,
     "flobc-card": 1,
     "flobc-federation": 1,
-    "flobc-site": 3,
+    "flobc-site": 4,
 }
 """The version of each format. Raise it when an earlier release would misread a new file, or call it damaged."""
 

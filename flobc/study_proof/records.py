@@ -172,6 +172,15 @@ class Consent:
 
 
 @dataclass(frozen=True)
+class FirstFit:
+    """How well the study's first model fits a site's data, in coarse numbers. It precedes the Consent (STUDY-35)."""
+
+    study: Digest
+    percent: U16
+    examples: U16
+
+
+@dataclass(frozen=True)
 class Start:
     """The consents with which the proposer starts the study, in ascending order of site key."""
 
@@ -253,7 +262,7 @@ class Heartbeat:
     protocol: U16 = PROTOCOL_VERSION
 
 
-RecordBody = Proposal | Consent | Start | Status | Stop | Report | Change | Heartbeat
+RecordBody = Proposal | FirstFit | Consent | Start | Status | Stop | Report | Change | Heartbeat
 
 
 def format_figures(data: object) -> str:

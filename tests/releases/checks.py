@@ -10,7 +10,7 @@ from contextlib import contextmanager, redirect_stderr, redirect_stdout
 import pytest
 
 from flobc.cli.main import main
-from flobc.protocol.versions import PAGE_FORMAT, is_current_protocol
+from flobc.protocol.versions import is_current_protocol
 from flobc.studies.site.directory import load_document
 from flobc.studies.site.requests import RestoreAccount
 from flobc.study_proof.federation import Card, validate_card
@@ -61,7 +61,7 @@ def check_results(folder):
     results = folder / "results"
     shown = flobc("verify", results, "--federation", facts["federation"])
     assert "reports signed by east, north, south, west" in shown
-    if json.loads((results / "flobc-results.json").read_text())["version"] == PAGE_FORMAT:
+    if json.loads((results / "flobc-results.json").read_text())["version"] >= 3:
         with changed(results / "results.html", lambda page: re.sub(rb">0\.\d", b">1.0", page, count=1)):
             assert "results.html differs" in flobc("verify", results, code=3)
     else:

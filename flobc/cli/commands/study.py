@@ -17,12 +17,12 @@ from flobc.cli.site_location import (
     ask_site,
     await_site,
     find_studies,
-    find_study,
     leave_request,
     read_running,
     site_options,
 )
 from flobc.cli.study_proposal import propose
+from flobc.cli.study_start import list_decisions, start
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.party_files import new_directory, require_new
 from flobc.ports.sites import SiteClient
@@ -30,7 +30,7 @@ from flobc.studies.rules.disclosure import describe_misfit
 from flobc.studies.site.dataset_sizes import compare_with_data
 from flobc.studies.site.overview import Overview, StudyView
 from flobc.studies.site.public_files import copy_results, read_outcome_proof, read_overview
-from flobc.studies.site.requests import Approve, CheckAgain, Decline, StartNow
+from flobc.studies.site.requests import Approve, CheckAgain, Decline
 from flobc.studies.site.review import (
     SHORT_DIGEST,
     SHORT_DIGITS,
@@ -97,6 +97,10 @@ def show(name: str | None, code: bool, location: SiteLocation, console: Console)
                 f"The check failed. Fix this before you consent, or run: flobc study decline {name} {site_arguments}"
             )
         console.say(f"Consent with: flobc study approve {name} --digest {digest[:SHORT_DIGITS]} {site_arguments}")
+    for view in views:
+        if view.undecided and view.proposer == overview.name:
+            for sentence in list_decisions(view, location):
+                console.say(sentence)
 
 
 def _warn_of_sizes(location: SiteLocation, overview: Overview, console: Console) -> None:
@@ -357,19 +361,7 @@ def _choose_reason(user_reason: str | None, views: list[StudyView]) -> str:
     return user_reason or describe_misfit(findings[-1])
 
 
-@study.command(example="study start relapse --dir north")
-@argument("name", NAME)
-@site_options
-def start(name: str, location: SiteLocation, console: Console) -> None:
-    """Start this site's proposal NAME now. Sites that have not consented yet are left out."""
-    with location.open() as client:
-        views = find_studies(read_running(client), name)
-        view = next((view for view in views if view.stage == "proposed"), views[0])
-        view = find_study(ask_site(client, StartNow(view.digest)), view.name)
-
-    absent = [site for site, answer in view.sites.items() if answer.state not in ("consented", "running", "finished")]
-    without = f", without {', '.join(absent)}" if absent else ""
-    console.answer(view.model_dump(mode="json"), f"The study {view.name} has started{without}.")
+study.add_command(start)
 
 
 @study.command(example='study stop relapse --reason "The learning rate is too high" --dir north')

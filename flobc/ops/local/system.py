@@ -76,6 +76,7 @@ from flobc.preparation.genesis_builder import RequireRoom, list_first_vectors, p
 from flobc.preparation.member_names import NO_NAMES, GivenNames
 from flobc.preparation.resolve import note_codec_reason
 from flobc.preparation.run_sites import list_sites, name_sites
+from flobc.preparation.unserved_sites import require_decisions
 from flobc.protocol.genesis import get_chain_id, validate_admission
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import list_plugin_rules
@@ -155,6 +156,7 @@ def create_system(
     validators = tuple(ensure_key(root, "validator", index) for index in range(settings.validators))
     prepared = prepare_chain(settings, task, (trainers, validators), shards, names, require_room=require_room)
     if shards is not None:
+        require_decisions(prepared, shards, can_leave_out=False)
         warn_of_small_shards(shards, prepared.genesis)
 
     save_sites(root, () if shards is None else list_sites(prepared, shards))

@@ -65,6 +65,7 @@ from flobc.preparation.member_names import order_by_site
 from flobc.preparation.resolve import describe_settings, end_at, fit_training, note_codec_reason, set_start
 from flobc.preparation.run_sites import list_sites
 from flobc.preparation.stored_encoding import find_test_set, record_data, restore_encoding
+from flobc.preparation.unserved_sites import require_decisions
 from flobc.protocol.best_model import get_monitored
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.trainer_sampling import count_sample
@@ -400,6 +401,9 @@ def _prepare(request: RunRequest) -> tuple[PreparedChain, Shards, Sequence[Probe
 
     prepared = prepare_run(settings, task, shards, request.root, request.simulation, _find_secret_key_seed(request))
     choose_behaviour(settings, request.scenario, prepared, shards)  # raises if a node or site name is unknown
+    is_resumed = request.root is not None and is_run_directory(request.root)
+    if request.simulation is None and not is_resumed:  # a scenario is there to show what happens to such a site
+        require_decisions(prepared, shards, can_leave_out=True)
     warn_of_small_shards(shards, prepared.genesis)
     _warn_if_keys_change_model(prepared, has_scenario=request.simulation is not None)
     return prepared, shards, probes

@@ -14,9 +14,11 @@ from flobc.errors import DataError, UsageError
 from flobc.learning.data.disclosure import FEWEST_PERSONS, protect_encoding
 from flobc.learning.data.loader import TableRows
 from flobc.learning.data.table_encoding import read_encoding
+from flobc.preparation.data_shards import list_left_out
 from flobc.research.simulation.run_result import RunResult
 from flobc.studies.page.results_page import FILES
 from flobc.studies.results.disclosure import release
+from flobc.studies.results.figures import Rows
 from flobc.studies.results.measuring import SiteData, read_origin
 from flobc.studies.results.methods import describe_inputs, describe_split, describe_task, describe_training
 from flobc.studies.results.results import Results, SiteResult
@@ -53,7 +55,7 @@ def measure_run(run: RunResult, title: str, *, with_alone: bool) -> Results:
     encoding, origin = read_origin(task)
     table = origin if isinstance(origin, TableRows) else None
     exact_schema = None if table is None else read_encoding(encoding, "The task")
-    training_sentences, remarks = describe_training(reader, run.site_nodes, height)
+    training_sentences, remarks, warnings = describe_training(reader, run.site_nodes, height)
     methods = (
         *describe_task(reader.genesis, exact_schema),
         *describe_inputs(exact_schema),
@@ -65,12 +67,14 @@ def measure_run(run: RunResult, title: str, *, with_alone: bool) -> Results:
     if starts_from_model(reader.genesis):
         notes.append("If the earlier model was trained on these test patients, the figures are too good.")
 
+    left_out = list_left_out(run.prepared.settings, splits)
     sites = []
     for name in site_names:
-        local_model = run.vectors_alone.get(name) if with_alone else None
-        figures = SiteData(splits, encoding, origin, name).measure(task, vector, "test", FEWEST_PERSONS, local_model)
+        local_model = run.vectors_alone.get(name) if with_alone and name not in left_out else None
+        rows: Rows = "all" if name in left_out else "test"
+        figures = SiteData(splits, encoding, origin, name).measure(task, vector, rows, FEWEST_PERSONS, local_model)
         released_figures = release(figures, FEWEST_PERSONS, schema)
-        is_external = not (figures.flow.train or figures.flow.validation)
+        is_external = name in left_out or not (figures.flow.train or figures.flow.validation)
         sites.append(SiteResult(name, released_figures, is_external=is_external, remarks=remarks.get(name, ())))
     if table is not None and table.groups is not None:
         sites += [
@@ -85,6 +89,7 @@ def measure_run(run: RunResult, title: str, *, with_alone: bool) -> Results:
         methods=methods,
         notes=tuple(notes),
         provenance=(("chain", run.state.chain.hex()), ("model", f"height {height}"), ("signatures", _UNSIGNED)),
+        warnings=warnings,
     )
 
 

@@ -85,7 +85,8 @@ def summarise_results(results: Results) -> list[tuple[str, str]]:
     from flobc.studies.results.summary import PerformanceSummary  # noqa: PLC0415 - see the module's docstring
 
     summary = PerformanceSummary(results)
-    lines = list(zip(("result", "external"), summary.list_headlines(), strict=False))
+    lines = [("warning", " ".join(results.warnings))] if results.warnings else []
+    lines += zip(("result", "external"), summary.list_headlines(), strict=False)
     cautions = " ".join(summary.list_cautions())
     return [*lines, ("caution", cautions)] if cautions else lines
 

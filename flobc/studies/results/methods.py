@@ -1,6 +1,7 @@
 """Write the methods of a study from the facts of its chain and its schema."""
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from flobc.analysis.site_remarks import list_site_remarks, read_bodies
 from flobc.analysis.site_table import read_site_table
@@ -191,18 +192,21 @@ def describe_inputs(schema: TableEncoding | None, scaling: str = "") -> list[str
     return sentences
 
 
-def describe_training(
-    reader: ChainReader, sites: Sequence[SiteNodes], height: int
-) -> tuple[tuple[str, ...], dict[str, tuple[str, ...]]]:
+class TrainingAccount(NamedTuple):
+    """Sentences for the methods, the remarks about each site by its name, and what the results must say first."""
+
+    sentences: tuple[str, ...]
+    remarks: dict[str, tuple[str, ...]]
+    warnings: tuple[str, ...]
+
+
+def describe_training(reader: ChainReader, sites: Sequence[SiteNodes], height: int) -> TrainingAccount:
     """Describe how a chain has trained its model.
 
     Args:
         reader: The chain.
         sites: The sites with their nodes.
         height: The round whose model the results are about, or 0 for the first model.
-
-    Returns:
-        Sentences for the methods, and the remarks about each site by its name.
 
     Raises:
         VerificationError: If a block is not certified.
@@ -233,7 +237,8 @@ def describe_training(
     table = read_site_table(reader, sites, reader.height)
     findings = {row.site: (row.remark,) for row in (table.rows if table else ()) if row.remark}
     remarks = {site.name: list_site_remarks(blocks, site) + findings.get(site.name, ()) for site in sites}
-    return tuple(sentences), remarks
+    warning = table.describe_neglected() if table else ""
+    return TrainingAccount(tuple(sentences), remarks, (warning,) if warning else ())
 
 
 def describe_split(genesis: Genesis, schema: TableEncoding | None) -> list[str]:

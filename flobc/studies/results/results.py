@@ -33,7 +33,10 @@ class SiteResult:
 
 @dataclass(frozen=True)
 class Results:
-    """A study's results. ``methods`` and ``notes`` are sentences; ``provenance`` has titles with their values."""
+    """A study's results. ``methods`` and ``notes`` are sentences; ``provenance`` has titles with their values.
+
+    ``warnings`` are the sentences that come before any result.
+    """
 
     title: str
     purpose: str
@@ -42,3 +45,4 @@ class Results:
     methods: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
     provenance: tuple[tuple[str, str], ...] = ()
+    warnings: tuple[str, ...] = ()

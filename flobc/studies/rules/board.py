@@ -9,12 +9,13 @@ what there is to decide. What protects the site is in its own state (``consent.p
 """
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
 from flobc.errors import MAX_QUOTED, DataError, RemoteProtocolError, UsageError
 from flobc.learning.task_api.model_spec import is_same_model
+from flobc.learning.task_api.site_fit import Fit, find_unserved
 from flobc.protocol.encoding import decode
 from flobc.studies.rules.reports import (
     STRANGER,
@@ -32,6 +33,7 @@ from flobc.study_proof.records import (
     MAX_RECORD_BYTES,
     BoardRecord,
     Consent,
+    FirstFit,
     OtherVersion,
     Proposal,
     Report,
@@ -91,6 +93,17 @@ class BoardStudy:
     final: tuple[BoardRecord, ...] = ()
     """The records of the reports, the final statuses and the stop."""
     ignored: frozenset[IgnoredReport] = frozenset()
+    fits: Mapping[str, Fit] = field(default_factory=dict)
+    """How well the first model fits each site, by that site's own word."""
+
+    def get_fits(self) -> dict[str, Fit]:
+        """Return the fits of the sites whose consent stands."""
+        return {name: fit for name, fit in self.fits.items() if name in self.consents and name not in self.statuses}
+
+    def list_undecided(self) -> list[str]:
+        """Return the sites about which the proposer must decide before it starts the study (STUDY-35)."""
+        unserved = find_unserved(self.get_fits()) if self.is_open else []
+        return [name for name in unserved if name not in self.proposed.proposal.known_to_differ]
 
     @property
     def is_open(self) -> bool:
@@ -316,19 +329,22 @@ def _add_charge(board: Board, new_charge: Charge) -> Board:
 
 
 def conclude_proposal(study: BoardStudy, now_s: int) -> Start | Stop | None:
-    """Return what the proposer publishes once all have answered or the deadline has passed, and otherwise None."""
+    """Return what the proposer publishes by itself once all have answered or the deadline has passed, or else None."""
     proposed = study.proposed
     is_answered = {*study.consents, *study.statuses} >= set(proposed.proposal.sites)
     if not study.is_open or not (is_answered or now_s >= proposed.proposal.deadline_s):
         return None
-    return build_start(study)
+    conclusion = build_start(study)
+    return None if isinstance(conclusion, Start) and study.list_undecided() else conclusion
 
 
-def build_start(study: BoardStudy) -> Start | Stop:
-    """Return the Start with the consents that the board has now, or the Stop that says why they are too few."""
+def build_start(study: BoardStudy, left_out: Container[str] = ()) -> Start | Stop:
+    """Return the Start with the board's consents except ``left_out``, or the Stop that says why they are too few."""
     proposed = study.proposed
     # Before the start, a site that has published a status has taken its consent back.
-    records = {name: record for name, record in study.consents.items() if name not in study.statuses}
+    records = {
+        name: record for name, record in study.consents.items() if name not in study.statuses and name not in left_out
+    }
     consents = {name: decode_body(Consent, record) for name, record in records.items()}
 
     if shortage := describe_shortage(proposed, consents):
@@ -450,6 +466,16 @@ def _validate_origin(proposal: Proposal, earlier: BoardStudy | None) -> None:
     )
 
 
+def _apply_fit(board: Board, record: BoardRecord, fit: FirstFit) -> Board:
+    """Store how well the first model fits a site that would train. Each site says so once, before its consent."""
+    study = _get_study(board, fit.study)
+    site_name = study.proposed.version.get_card(record.site).name
+    require(site_name in study.proposed.proposal.trainers, f"{site_name} would not train")
+    require(study.is_open and site_name not in {*study.fits, *study.consents}, f"the fit of {site_name} is too late")
+    require(fit.percent <= 100, "a fit is at most 100 %")
+    return _set_study(board, replace(study, fits={**study.fits, site_name: Fit(fit.percent, fit.examples)}))
+
+
 def _apply_consent(board: Board, record: BoardRecord, consent: Consent) -> Board:
     """Add a site's consent to an open study. Each site answers once, and no two sites may name the same node key."""
     study = _get_study(board, consent.study)
@@ -562,6 +588,7 @@ def _apply_change(board: Board, record: BoardRecord, change: Change) -> Board:
 
 _HANDLERS_BY_KIND: dict[str, tuple[type[Any], Callable[[Board, BoardRecord, Any], Board]]] = {
     "Proposal": (Proposal, _apply_proposal),
+    "FirstFit": (FirstFit, _apply_fit),
     "Consent": (Consent, _apply_consent),
     "Start": (Start, _apply_start),
     "Status": (Status, _apply_status),

@@ -4,6 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
+from flobc.learning.task_api.site_fit import Fit
 from flobc.studies.results.figures import SiteFigures
 from flobc.studies.results.patient_sets import SketchedFigures
 
@@ -42,6 +43,7 @@ class Check(_Model):
         validated: The number on which its validator would measure.
         sampled_classes: If the validator uses a sample, the patients of each class that occurs in it.
         figures: The site's statistics. There are none after an error, or if the task keeps its examples to itself.
+        fit: How well the first model of a training fits the site's data, if that can be measured.
     """
 
     findings: tuple[Finding, ...] = ()
@@ -52,6 +54,7 @@ class Check(_Model):
     validated: _Count = 0
     sampled_classes: tuple[_Count, ...] = ()
     figures: SketchedFigures | SiteFigures | None = None
+    fit: Fit | None = None
 
     @property
     def error(self) -> Finding | None:

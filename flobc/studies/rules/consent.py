@@ -28,6 +28,7 @@ from flobc.studies.rules.board import MAX_REASON_BYTES, QUOTA_BYTES, Board, Boar
 from flobc.studies.rules.checks import WITHOUT_VALUES, Check
 from flobc.studies.rules.differencing import CohortSummary, describe_cohort
 from flobc.studies.rules.disclosure import Exposure, describe_misfit, may_validate
+from flobc.studies.rules.first_fits import release_fit
 from flobc.studies.rules.masked_sums import SumTerms, build_sum_terms, describe_conflict
 from flobc.studies.rules.policy import DatasetPolicy, Rule, SitePolicy
 from flobc.study_proof.documents import require, validate_text
@@ -37,6 +38,7 @@ from flobc.study_proof.proposals import ProposedStudy
 from flobc.study_proof.records import (
     BoardRecord,
     Consent,
+    FirstFit,
     OtherVersion,
     Report,
     Status,
@@ -92,6 +94,7 @@ class Participation:
         slot_taken_s: When the consent took a slot, in seconds since 1970, or None.
         slot_freed_s: When the study gave it back, or None.
         accepts_other_model: Whether the steward consented after the warning that the task builds another first model.
+        fit: What the site publishes before its consent about the first model, if anything.
     """
 
     study: Digest
@@ -119,6 +122,7 @@ class Participation:
     slot_taken_s: U64 | None = None
     slot_freed_s: U64 | None = None
     accepts_other_model: bool = False
+    fit: FirstFit | None = None
 
     @property
     def idle_s(self) -> int:
@@ -933,10 +937,10 @@ def list_unpublished(site: Site, state: SiteState, board: Board) -> Iterator[Boa
 
 def _find_unpublished(
     participation: Participation, study: BoardStudy, site_key: bytes
-) -> Consent | Report | Status | None:
+) -> FirstFit | Consent | Report | Status | None:
     """Return the next record that the site owes the board for a study, or None.
 
-    The order is: its consent, the status ``running``, its report, and its final status.
+    The order is: its fit, its consent, the status ``running``, its report, and its final status.
     """
     card = study.proposed.version.find_card(site_key)
     if card is None:  # the study knows only the site's former key
@@ -948,7 +952,9 @@ def _find_unpublished(
     if participation.proof is None:
         if participation.end is not None:
             return participation.end
-        return participation.consent if study.is_open and site_name not in study.consents else None
+        if not study.is_open or site_name in study.consents:
+            return None
+        return participation.fit if participation.fit and site_name not in study.fits else participation.consent
 
     if study.started is None or site_name not in study.started.consents:
         return None
@@ -1010,14 +1016,17 @@ def _has_only_members(study: StartedStudy, federation: FederationFile) -> bool:
 
 
 def _mark_ended(participation: Participation, status: Status) -> Participation:
-    """Return the participation with this final status, unless it has one. A study that never started costs nothing."""
+    """Return the participation with this final status, unless it has one.
+
+    A study that never started costs nothing, unless the site has published its fit.
+    """
     validate_text("the reason", status.reason)
     require(len(encode(status)) <= MAX_REASON_BYTES, "the reason is too long")
 
     if participation.end is not None:
         return participation
     if participation.proof is None:
-        return replace(participation, end=status, updates=0, is_scored_on=False)
+        return replace(participation, end=status, updates=0, is_scored_on=participation.fit is not None)
     return replace(participation, end=status)
 
 
@@ -1071,6 +1080,7 @@ def _build_participation(site: Site, state: SiteState, board: Board, study: Prop
         cohort=describe_cohort(check),
         exposure=find_exposure(state, board, study, check.data),
         accepts_other_model=any(finding.topic == "model" for finding in check.doubts),
+        fit=release_fit(study, dataset, check) if participation.updates else None,
     )
 
 

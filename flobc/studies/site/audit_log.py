@@ -13,7 +13,7 @@ from typing import Any, Literal
 from pydantic import BaseModel, Field, ValidationError
 
 from flobc.study_proof.record_files import describe_body
-from flobc.study_proof.records import BoardRecord, Consent, Proposal, Report, Start, Status, Stop, decode_body
+from flobc.study_proof.records import BoardRecord, Consent, FirstFit, Proposal, Report, Start, Status, Stop, decode_body
 
 AUDIT_LOG = "audit.jsonl"
 
@@ -88,6 +88,9 @@ def describe_record(record: BoardRecord) -> tuple[str, dict[str, Any]]:
         return f"status {status.state}{reason}", {}
     if record.kind == Stop.__name__:
         return f"stop: {decode_body(Stop, record).reason}", {}
+    if record.kind == FirstFit.__name__:
+        fit = decode_body(FirstFit, record)
+        return f"fit of the first model: {fit.percent} %, on at least {fit.examples} examples", {}
     if record.kind in (Consent.__name__, Start.__name__):
         return record.kind.lower(), {}
     return "approval of other members", {}  # the only remaining kind is a Change of the federation

@@ -156,6 +156,13 @@ class SiteDirectory:
                 if path.name not in needed_names and path.lstat().st_mtime < now_s - _PROPOSING_S:
                     path.unlink()
 
+    def keep_given_vectors(self, digests: Iterable[bytes]) -> None:
+        """Let these given vectors stay as long as new ones, so that they outlast the replacement of their proposal."""
+        names = set(map(name_given_vector, digests))
+        for path in self._list_given_vectors():
+            if path.name in names:
+                path.touch()
+
     def _list_given_vectors(self) -> list[Path]:
         return list((self.root / REQUESTS / "proposals").glob(".*.model"))
 

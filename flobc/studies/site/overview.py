@@ -9,6 +9,7 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from flobc.analysis.site_table import SiteTable
 from flobc.learning.data.disclosure import FEWEST_PERSONS
+from flobc.learning.task_api.site_fit import Fit
 from flobc.ports.sites import Queue
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.versions import PROTOCOL_VERSION, is_current_protocol
@@ -27,6 +28,7 @@ from flobc.studies.rules.consent import (
     list_trainings,
 )
 from flobc.studies.rules.disclosure import release_figures
+from flobc.studies.rules.first_fits import asks_for_fit, release_fit
 from flobc.studies.rules.presence import MemberPresence
 from flobc.studies.rules.reports import Outcome
 from flobc.studies.site.study_folder import Progress
@@ -68,13 +70,15 @@ _COMMITTED_STATES = ("consented", "running", "finished")
 class CheckView(_Model):
     """A check's findings, and the number of ``patients`` in the study, which is 0 if an error came first.
 
-    While the study waits, ``figures`` has those that would leave the site, as far as they are known before it.
+    While the study waits, ``figures`` has those that would leave the site, as far as they are known before it, and
+    ``fit`` has the percentage that would leave with its consent.
     """
 
     findings: tuple[Finding, ...]
     patients: int
     trained: int
     figures: SiteFigures | None = None
+    fit: int | None = None
 
     @property
     def error(self) -> Finding | None:
@@ -103,6 +107,9 @@ class StudyView(_Model):
         ignored: Sentences about the reports that have no effect.
         protocol: Its protocol version.
         conflicts: Until this site answers, a clause for each study with which this one can reveal masked updates.
+        publishes_fit: Until this site answers, whether its consent would say how well the first model fits its data.
+        fits: What the sites with a consent have said about that.
+        undecided: The sites that it does not serve, about which the proposer must decide.
     """
 
     digest: bytes
@@ -132,6 +139,9 @@ class StudyView(_Model):
     ignored: tuple[str, ...] = ()
     protocol: int = PROTOCOL_VERSION
     conflicts: tuple[str, ...] = ()
+    publishes_fit: bool = False
+    fits: dict[str, Fit] = Field(default_factory=dict)
+    undecided: tuple[str, ...] = ()
 
     @property
     def has_changed_data(self) -> bool:
@@ -142,6 +152,8 @@ class StudyView(_Model):
         """Return the stage in a few words, with the round if this site knows it."""
         if self.stage == "running" and self.progress is not None and self.progress.height is not None:
             return f"running, {self.progress.height} of {self.rounds} rounds done"
+        if self.undecided:
+            return f"proposed, until {self.proposer} decides about {', '.join(self.undecided)}"
         return self.stage
 
 
@@ -361,6 +373,7 @@ def _describe_study(site: Site, state: SiteState, board: Board, study: BoardStud
 
     dataset = site.policy.datasets.get(proposal.dataset)
     is_waiting = not participation and study.is_open and card is not None and card.name in answers
+    is_training_here = card is not None and card.name in proposal.trainers
     epsilon_after = None
     if dataset and is_waiting:
         spent = compute_spent_with(state, proposed, dataset.delta)
@@ -385,6 +398,9 @@ def _describe_study(site: Site, state: SiteState, board: Board, study: BoardStud
         check=_describe_check(site, proposed, is_waiting=is_waiting),
         trainers=study.started.trainers if study.started else proposal.trainers,
         conflicts=tuple(find_conflicts(site, state, board, proposed).values()) if is_waiting else (),
+        publishes_fit=bool(dataset and is_training_here and is_waiting and asks_for_fit(proposed, dataset)),
+        fits=study.get_fits(),
+        undecided=tuple(study.list_undecided()),
     )
 
 
@@ -398,7 +414,14 @@ def _describe_check(site: Site, study: ProposedStudy, *, is_waiting: bool) -> Ch
     preview = None
     if is_waiting and check.figures and dataset.epsilon is None and not check.error:
         preview = release_figures(check.figures, dataset, study.proposal)
-    return CheckView(findings=check.findings, patients=check.patients, trained=check.trained, figures=preview)
+    fit = release_fit(study, dataset, check) if is_waiting else None
+    return CheckView(
+        findings=check.findings,
+        patients=check.patients,
+        trained=check.trained,
+        figures=preview,
+        fit=None if fit is None else fit.percent,
+    )
 
 
 def _find_answer(study: BoardStudy, name: str) -> Answer:

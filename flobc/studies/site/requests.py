@@ -13,9 +13,14 @@ from flobc.study_proof.records import Proposal, Stop, find_protocol
 
 @dataclass(frozen=True)
 class StartNow:
-    """Start a study of this site with the consents that it has."""
+    """Start a study of this site with the consents that it has, except those of the sites ``left_out``.
+
+    The ``accepted`` sites take part although the first model does not serve them (STUDY-35).
+    """
 
     study: Digest
+    accepted: tuple[str, ...] = ()
+    left_out: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -96,6 +101,9 @@ def describe_author(data: bytes, owner: str | None) -> str:
 def describe_request(request: Request) -> str:
     """Return what a request asks for, in a few words."""
     verb = _VERBS[type(request)]
+    if isinstance(request, StartNow):
+        decisions = {"accepting": request.accepted, "without": request.left_out}
+        return "; ".join([verb, *(f"{word} {', '.join(sites)}" for word, sites in decisions.items() if sites)])
     return f"{verb}: {request.reason}" if isinstance(request, Stop | Decline) else verb
 
 

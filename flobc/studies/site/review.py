@@ -24,6 +24,7 @@ from flobc.config.value_types import ValueType
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.table_encoding import read_encoding
 from flobc.learning.data.task_uri import PREFIX, parse_data_name
+from flobc.learning.task_api.site_fit import describe_unserved
 from flobc.learning.task_api.train_settings import OWN_OPTIMIZER, decode_train_settings
 from flobc.learning.user_code.importing import REQUIREMENTS
 from flobc.learning.user_code.task_names import is_script
@@ -37,6 +38,7 @@ from flobc.protocol.update_protection import ENCRYPTED, MASKED, get_protection
 from flobc.protocol.versions import is_current_protocol, name_source
 from flobc.studies.results.figures import SiteFigures
 from flobc.studies.rules.consent import MAX_MEASURED_MODELS, compute_trainer_budget
+from flobc.studies.rules.first_fits import STEP_PERCENT
 from flobc.studies.rules.masked_sums import list_variations
 from flobc.studies.rules.policy import FEWEST_EXAMPLES, MEAN, has_unusual_codes
 from flobc.studies.rules.recomputing import count_update_bytes
@@ -144,17 +146,7 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
     yield "purpose", proposal.purpose
     yield "digest", compute_review_digest([view]).hex()
 
-    reason = f", because {view.reason}" if view.reason else ""
-    yield "stage", view.describe_stage() + reason
-    if not is_current_protocol(view.protocol):
-        yield "protocol", f"the old version {view.protocol}; only {name_source(view.protocol)} can run the study"
-    if view.stage == "proposed":
-        deadline = datetime.fromtimestamp(min(proposal.deadline_s, _LAST_DEADLINE_S), UTC)
-        yield "answers until", f"{deadline:%Y-%m-%d %H:%M} UTC; no answer means no"
-    for name in view.sites:
-        yield f"site {name}", review.overview.describe_answer(view, name)
-    if offline := review.overview.describe_offline(view):
-        yield "offline", offline
+    yield from _show_stage(review)
 
     location = f", here {review.dataset.path}" if review.dataset else ""
     yield "data set", proposal.dataset + location
@@ -167,6 +159,9 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
         yield from show_weights(review.study)
         yield "privacy", _show_privacy(review)
         yield from _show_readers(review)
+    if view.publishes_fit:
+        here = f"; here {view.check.fit} %" if view.check and view.check.fit is not None else ""
+        yield "with the consent", f"members learn how well the first model fits, to {STEP_PERCENT} points{here}"
     yield "report", _show_report(review)
 
     for clause in view.conflicts:
@@ -178,6 +173,24 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
     note = describe_site_scores(proposal.genesis.params, len(_list_validators(review)))
     if note and _trains_by_todays_rules(proposal):
         yield "note", note
+
+
+def _show_stage(review: Review) -> Iterator[tuple[str, str]]:
+    """Yield how far a study is, what each site has answered, and for whom it waits."""
+    view = review.view
+    reason = f", because {view.reason}" if view.reason else ""
+    yield "stage", view.describe_stage() + reason
+    if not is_current_protocol(view.protocol):
+        yield "protocol", f"the old version {view.protocol}; only {name_source(view.protocol)} can run the study"
+    if view.stage == "proposed":
+        deadline = datetime.fromtimestamp(min(review.study.proposal.deadline_s, _LAST_DEADLINE_S), UTC)
+        yield "answers until", f"{deadline:%Y-%m-%d %H:%M} UTC; no answer means no"
+    for name in view.sites:
+        yield f"site {name}", review.overview.describe_answer(view, name)
+    if offline := review.overview.describe_offline(view):
+        yield "offline", offline
+    if view.undecided:
+        yield "to decide", describe_unserved(view.fits, view.undecided)
 
 
 def _trains_by_todays_rules(proposal: Proposal) -> bool:

@@ -51,6 +51,8 @@ from flobc.study_proof.stored_study import is_as_written, list_proven
 
 _FORMAT = "flobc-results"
 _RULE = "STUDY-21"
+_WITHOUT_WARNINGS = 3
+"""This page format differs from today's only in that it lacks the warnings, so it can still be compared."""
 
 
 @dataclass(frozen=True)
@@ -203,7 +205,9 @@ def _check_page(results: Results, folder: Path, oldest_signed_format: int) -> tu
         DataError: If the page differs from the results.
     """
     page_format = max(_read_manifest(folder)[0], oldest_signed_format)
-    if page_format < PAGE_FORMAT:
+    if page_format == _WITHOUT_WARNINGS:
+        results = replace(results, warnings=())
+    elif page_format < PAGE_FORMAT:
         writers = (name_source(item.protocol) for item in RELEASES.values() if item.page_format == page_format)
         return [], [
             f"{PAGE} and its tables have the earlier format {page_format}, and were not checked, which only "
@@ -215,7 +219,7 @@ def _check_page(results: Results, folder: Path, oldest_signed_format: int) -> tu
 
     proven_files = list(FILES)
     manifest = read_document(folder / RESULTS_MANIFEST)
-    if is_as_written(manifest, json.dumps(describe_format(_FORMAT)).encode()):
+    if is_as_written(manifest, json.dumps(describe_format(_FORMAT) | {"version": page_format}).encode()):
         proven_files.append(RESULTS_MANIFEST)
     return proven_files, []
 

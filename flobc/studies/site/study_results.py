@@ -63,6 +63,7 @@ class Delivery:
     height: int | None = None
     trainers: tuple[TrainerRounds, ...] = ()
     num_rounds: int = 0
+    warnings: tuple[str, ...] = ()
 
 
 def read_delivery(outcome: Outcome, chain: Path | None) -> Delivery:
@@ -88,7 +89,7 @@ def read_delivery(outcome: Outcome, chain: Path | None) -> Delivery:
         height = choose_height(reader)
         model_digest = reader.require_block(height).header.model if height else study.genesis.initial_model
         settings_sentences = tuple(describe_last_settings(reader))
-        training_sentences, remarks = describe_training(reader, build_annotations(study).sites, height)
+        training_sentences, remarks, warnings = describe_training(reader, build_annotations(study).sites, height)
         trainers, num_rounds = read_trainer_rounds(reader, reader.height, build_annotations(study).get_name)
         if reader.height < proposal.rounds:
             training_sentences += (
@@ -104,6 +105,7 @@ def read_delivery(outcome: Outcome, chain: Path | None) -> Delivery:
         height=height,
         trainers=trainers,
         num_rounds=num_rounds,
+        warnings=warnings,
     )
 
 
@@ -128,6 +130,7 @@ def build_results(delivery: Delivery) -> Results:
         methods=(*_describe_proposal(proposal), *delivery.training, *_describe_design(delivery)),
         notes=tuple(_list_notes(delivery)),
         provenance=(_name_federation(delivery), *_list_provenance(delivery)),
+        warnings=delivery.warnings,
     )
 
 
@@ -180,6 +183,9 @@ def build_series_results(folds: Sequence[Delivery]) -> Results:
             _name_federation(folds[0]),
             *((f"study {each.proposal.name}", each.id.hex()) for each in studies),
             *recomputation_rows,
+        ),
+        warnings=tuple(
+            f"Without {name}: {warning}" for name, fold in folds_by_held_out_site.items() for warning in fold.warnings
         ),
     )
 

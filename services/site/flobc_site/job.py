@@ -37,9 +37,10 @@ from flobc.learning.task_api.computed_tensors import (
 )
 from flobc.learning.task_api.model_constants import list_mismatch_warnings, list_model_constants
 from flobc.learning.task_api.model_digest import compute_model_digest
-from flobc.learning.task_api.model_spec import list_unconfirmed
+from flobc.learning.task_api.model_spec import build_layout, list_unconfirmed
+from flobc.learning.task_api.site_fit import Fit, choose_examples, measure_fit
 from flobc.learning.task_api.split_overlap import describe_overlap
-from flobc.learning.task_api.task import Splits, Task, Vector
+from flobc.learning.task_api.task import Examples, Splits, Task, Vector
 from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.learning.task_api.validation_budget import choose_sample, describe_sample, get_sample_size
 from flobc.learning.tasks.registry import get_agreed_task
@@ -275,6 +276,8 @@ class Job:
     def _count_patients(self, num_trained: int) -> Check:
         """Return a check with the numbers of patients whom the site would describe, train on and validate on.
 
+        For a training, it also has the first model's fit.
+
         Args:
             num_trained: The number of examples that the trial training step has reported. It is used only for a task
                 that does not expose its examples.
@@ -287,9 +290,17 @@ class Job:
 
         if figures is None:
             return self._count_validated(Check(patients=num_trained, trained=num_trained))
+
+        splits = self._splits
+        # With other data to validate on, the site has not counted the patients among its own validation examples.
+        examples = choose_examples(splits.train, splits.train if self.plan.has_validation else splits.validation)
+        counts = _build_check(figures).model_copy(update={"fit": self._measure_fit(self.task, examples)})
         if self.plan.has_validation:
-            return self._count_validated(_build_check(figures))
-        return self._limit_to_sample(_build_check(figures), self.task, self._splits)
+            return self._count_validated(counts)
+        return self._limit_to_sample(counts, self.task, splits)
+
+    def _measure_fit(self, task: Task, examples: Examples) -> Fit | None:
+        return measure_fit(task, self._first_model, build_layout(self._genesis.model).trained, examples)
 
     def _rehearse(self, task: Task) -> None:
         """Check that the task builds the proposal's model, and try to export that model before any training."""
@@ -343,7 +354,8 @@ class Job:
         task, splits = self._open_validator()
         if has_capability(task, PartitionedTask):
             examples = task.evaluate(self._first_model, splits.validation).examples
-            return counts.model_copy(update={"validated": examples})
+            fit = None if self.plan.has_validation else self._measure_fit(task, splits.validation)
+            return counts.model_copy(update={"validated": examples, "fit": fit})
 
         figures = measure_site(task, splits, None, rows="test", min_patients=self.plan.min_patients)
         counts = counts.model_copy(update={"validated": _build_check(figures).validated})

@@ -595,7 +595,9 @@ class SiteService:
         require(study.cancellation is None, f"the study is cancelled: {study.cancellation}")
         if study.started is not None or self._has_started(request.study):
             return True
-        start = build_start(study)
+        undecided = [name for name in study.list_undecided() if name not in (*request.accepted, *request.left_out)]
+        require(not undecided, f"the first model does not serve {', '.join(undecided)}; repeat this to see what to do")
+        start = build_start(study, request.left_out)
         if isinstance(start, Stop):  # too few sites or validators have consented
             raise DataError(start.reason)
         return self._send(start, board, now_s)
@@ -815,7 +817,7 @@ class SiteService:
             yield f"The site's certificate ends on {get_expiry(card):%Y-%m-%d}; renew it with: flobc site card"
 
     def _list_waits_for_steward(self, site: Site, board: Board, now_s: int) -> Iterator[str]:
-        """Yield a sentence for each situation that only a decision of the site's steward can resolve."""
+        """Yield a sentence for each situation that only a decision of the site's people can resolve."""
         for name, dataset in self._policy.datasets.items():
             if dataset.approve:
                 for member, study_name in list_pauses(self._state, name).items():
@@ -833,6 +835,14 @@ class SiteService:
                     f"The study {participation.name} waits, because the data set {participation.dataset} has changed "
                     f"since the site consented; restore it, or accept the new data with: "
                     f"flobc study approve {participation.name}"
+                )
+
+        for study in board.studies.values():
+            if study.proposed.record.site == self._state.key and (undecided := study.list_undecided()):
+                name = study.proposed.proposal.name
+                yield (
+                    f"The study {name} does not start, because its first model does not serve {', '.join(undecided)}; "
+                    f"see what to do with: flobc study show {name}"
                 )
 
         for unanswered_study in list_unanswered(self._state, board, now_s):
