@@ -24,7 +24,7 @@ from flobc.chain.round_observers import Progress
 from flobc.chain.run_directory import load_genesis, require_usable
 from flobc.errors import DataError, RemoteProtocolError, UsageError, VerificationError
 from flobc.learning.task_api.model_digest import compute_model_digest
-from flobc.protocol.best_model import BestModel, choose_best
+from flobc.protocol.best_model import BestModel, choose_best, have_same_validators
 from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.state import decode_state
 from flobc.protocol.consensus.state_machine import fold_log
@@ -203,7 +203,10 @@ class _Rebuild:
         for recorded in read_recorded(self._source):
             self._check(recorded)
             parent = first_parent if newest is None else newest.block
-            best = choose_best(best, parent.certified_header, recorded.block.certified_header)
+            previous_best, best = best, choose_best(best, parent.certified_header, recorded.block.certified_header)
+            if previous_best is not None and best is not None and not have_same_validators(previous_best, best):
+                self._stores.index.put_former_best(recorded.block.height, previous_best.block.header.model)
+                self._put_best_model(previous_best)
 
             # Writing lags one block behind, so that the last block can be stored after its model.
             if newest is not None:
@@ -265,7 +268,9 @@ class _Rebuild:
         best = choose_best(stored_best, best.block, best.child) or best
         if best != stored_best:
             self._stores.index.put_best(best)
+        self._put_best_model(best)
 
+    def _put_best_model(self, best: BestModel) -> None:
         if not self._put_model(best.block.header.model):
             logger.warning(
                 "The source does not have the best model, of height %d; to restore it, run the same command with "

@@ -129,7 +129,10 @@ def execute(
             save_site_tests(root, _build_public_tests(result, alone_results))
         if result.masks:
             save_masks(root, SampleMasks(result.state.height, result.masks))
-            console.say(f"{root / MASKS} holds {len(result.masks)} test images with their masks, which reports show.")
+            console.say(
+                f"{root / MASKS} holds {len(result.masks)} test images with their masks; see them with: flobc chain "
+                f"report {root} --reveal-persons"
+            )
         if result.no_test_reason:
             remove_results(root)
         has_results_page = result.site_tests and not result.script_tests

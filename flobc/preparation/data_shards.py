@@ -2,7 +2,7 @@
 
 import dataclasses
 import logging
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from weakref import WeakValueDictionary
@@ -16,6 +16,8 @@ from flobc.config.run_parameters import ResolvedSettings, describe_site_scores
 from flobc.config.shard_assignment import ShardAssignment
 from flobc.config.value_types import FROM_DATA, NO_COMMON_EXAMPLES, NO_TRAINERS, expand_path
 from flobc.errors import DataError, UsageError
+from flobc.learning.data.disclosure import FEWEST_PERSONS
+from flobc.learning.data.division import VALIDATION, DividingTask
 from flobc.learning.data.partitioning import (
     BY_LABELS,
     BY_SITE,
@@ -30,7 +32,13 @@ from flobc.learning.data.partitioning import (
 from flobc.learning.data.party_files import find_nonfinite_value, read_examples
 from flobc.learning.data.task_uri import PREFIX, parse_data_name, resolve
 from flobc.learning.data.unusual_sites import advise_known_to_differ, compute_site_statistics, find_unusual_sites
-from flobc.learning.task_api.capabilities import FileReadingTask, NotingTask, PartitionedTask, has_capability
+from flobc.learning.task_api.capabilities import (
+    FileReadingTask,
+    NotingTask,
+    PartitionedTask,
+    has_capability,
+    has_members,
+)
 from flobc.learning.task_api.common_examples import CommonExamples, build_common_examples, has_classes
 from flobc.learning.task_api.small_shards import describe_small_shards
 from flobc.learning.task_api.task import DataSource, Examples, Indices, Splits, Task, Vector
@@ -38,6 +46,7 @@ from flobc.learning.task_api.validation_budget import describe_sample, get_sampl
 from flobc.node.seeds import derive_seed
 from flobc.preparation.resolve import TASK
 from flobc.preparation.site_names import select_sites
+from flobc.preparation.small_validators import fill_small_shards
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import is_trust_by_evidence
 
@@ -59,6 +68,7 @@ class LazyShards(Sequence[Examples]):
 
     Attributes:
         groups: The names of the groups in each shard. It is empty unless the scheme divides by groups.
+        filled: The numbers of the shards that ``fill_small`` has given examples of others.
     """
 
     def __init__(
@@ -72,6 +82,13 @@ class LazyShards(Sequence[Examples]):
         self.groups: list[list[str]] = []
         if groups is not None and scheme.name == "groups":
             self.groups = [np.unique(groups[shard_rows]).tolist() for shard_rows in rows]
+        self.filled: Collection[int] = ()
+
+    def fill_small(self, persons: Indices) -> None:
+        """Let the shards with too few persons borrow others. ``persons`` has the person of each example."""
+        filled_rows = fill_small_shards(self.rows, persons)
+        self.rows = [filled_rows.get(index, shard_rows) for index, shard_rows in enumerate(self.rows)]
+        self.filled = filled_rows.keys()
 
     def __len__(self) -> int:
         return len(self.rows)
@@ -241,6 +258,12 @@ def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards, gene
     ):
         notes.append(describe_sample(sample_size))
 
+    if isinstance(shards.validators, LazyShards) and (filled := shards.validators.filled):
+        notes.append(
+            f"validators with fewer than {FEWEST_PERSONS} persons, which also score on those of others, because blocks "
+            f"publish their losses: {', '.join(map(str, filled))}"
+        )
+
     if shards.common_examples is not None:
         notes.append(f"common examples, which every validator gets: {shards.common_examples.describe()}")
     if genesis.params.scoring.mode == "joint":
@@ -362,6 +385,7 @@ def load_validation_shard(task: Task, assignment: ShardAssignment, trainers: int
     shards = _deal_validation(
         splits, assignment.shards, assignment.partition, assignment.validator_partition, assignment.seed
     )
+    _protect_validated(shards, task, splits)
     return shards[assignment.index]
 
 
@@ -388,13 +412,26 @@ def build_shards(settings: ResolvedSettings, task: Task) -> Shards:
         )
 
     splits = _load_splits(task, settings.data_directory, settings.seed)
-    used = _leave_out(splits, list_left_out(settings, splits))
+    left_out = list_left_out(settings, splits)
+    used = _leave_out(splits, left_out)
     trainers = _deal_training(used, settings.trainers, settings.partition, settings.seed)
     validators = _deal_validation(
         used, settings.validators, settings.partition, settings.validator_partition, settings.seed
     )
+    _protect_validated(validators, task, splits, left_out)
     common_examples = find_common_examples(settings, task, used)
     return Shards(trainers, validators, splits.test, splits.test_groups, splits, common_examples)
+
+
+def _protect_validated(validators: LazyShards, task: Task, splits: Splits, left_out: Sequence[str] = ()) -> None:
+    """Fill the validators' shards of a no-code task, so that no block states the loss of a few persons."""
+    if not has_members(task, DividingTask):
+        return
+    persons_by_part = task.get_division().persons
+    persons = persons_by_part[VALIDATION] if persons_by_part else np.arange(len(splits.validation))
+    if left_out and splits.validation_groups is not None:
+        persons = persons[~np.isin(splits.validation_groups, left_out)]
+    validators.fill_small(persons)
 
 
 def list_left_out(settings: ResolvedSettings, splits: Splits) -> list[str]:

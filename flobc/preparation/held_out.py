@@ -34,7 +34,7 @@ from flobc.protocol.genesis import get_chain_id
 
 logger = logging.getLogger(__name__)
 
-_CHANGED = "the data has changed since the run began, and the model may have trained on the new test set"
+_CHANGED = "the data has changed or was divided anew, so the model may have trained on the new test set"
 _TRAINED = "test examples are also training examples"
 _EMPTY = "no test example is left on which the model cannot have trained"
 
@@ -85,7 +85,7 @@ def hold_out(root: Path | None, task: Task, splits: Splits, *, has_changed: bool
         record = _follow_parts(record, task, has_changed=has_changed)
         # The loader keeps persons apart, except in the images and arrays of a chain that divides rows.
         division = task.get_division()
-        may_overlap = division.divides_rows and division.test_persons is None
+        may_overlap = division.divides_rows and not division.persons
         rows = find_untrained(splits) if may_overlap else np.arange(len(splits.test))
     else:
         record = record if root is None else _follow_digests(record, splits)
@@ -111,8 +111,10 @@ def describe_no_test(reason: str) -> str:
 
 def _follow_parts(record: PartsRecord, task: DividingTask, *, has_changed: bool) -> PartsRecord:
     division = task.get_division()
+    if has_changed and (division.divides_rows or not record.parts):  # the nodes of a system keep no parts
+        return replace(record, withdrawn=_CHANGED)
     if division.divides_rows:
-        return replace(record, withdrawn=_CHANGED) if has_changed else record
+        return record
 
     # If no row is known, all may have been written in another way, as after a change of units.
     is_unknown = bool(record.parts) and record.parts.keys().isdisjoint(division.parts)

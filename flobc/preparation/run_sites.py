@@ -4,7 +4,7 @@ from flobc.chain.annotations import SiteNodes
 from flobc.config.process_names import name_by_number
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.learning.data.partitioning import BY_SITE
-from flobc.preparation.data_shards import Shards, get_groups
+from flobc.preparation.data_shards import LazyShards, Shards, get_groups
 from flobc.preparation.genesis_builder import PreparedChain
 
 
@@ -24,7 +24,11 @@ def list_sites(prepared: PreparedChain, shards: Shards) -> tuple[SiteNodes, ...]
     """Return the sites of ``name_sites`` with their keys."""
     validator_groups = get_groups(shards.validators)
     trainers = [identity.public_key for identity in prepared.trainers]
-    validators = [identity.public_key for identity in prepared.validators]
+    # The loss of a validator that has borrowed other sites' examples says little about its own site.
+    filled = shards.validators.filled if isinstance(shards.validators, LazyShards) else ()
+    validators = [
+        None if index in filled else identity.public_key for index, identity in enumerate(prepared.validators)
+    ]
     names = name_sites(prepared.settings, shards)
 
     if prepared.settings.validator_partition == BY_SITE:

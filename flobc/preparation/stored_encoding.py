@@ -9,6 +9,7 @@ from typing import Any
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.text_files import load_json
+from flobc.chain.local_system_directory import is_system_directory
 from flobc.chain.run_directory import is_run_directory
 from flobc.learning.data.division import DividingTask, Division
 from flobc.learning.data.task_uri import format_encoding
@@ -58,7 +59,7 @@ def find_encoding_for_export(root: Path | None, model: ModelSpec) -> dict[str, A
 
 
 def record_data(root: Path, task: Task, splits: Splits | None) -> None:
-    """Store the encoding of a new run.
+    """Store the encoding of a new run or system, and the digests of its data.
 
     Args:
         root: The run's directory.
@@ -84,6 +85,12 @@ def find_test_set(root: Path | None, task: Task, splits: Splits) -> HeldOut:
     """
     stored = None if root is None else _load(root)
     has_changed = stored is not None and stored["digests"][0] != splits.train.digest()
+    if stored is None and root is not None and is_system_directory(root) and has_members(task, DividingTask):
+        # FLoBC 3.0 has created this system, and divided single rows. Unless its encoding shows that, nodes now divide
+        # persons, which gives the same parts only if each has one example.
+        division = task.get_division()
+        num_examples = len(splits.train) + len(splits.validation) + len(splits.test)
+        has_changed = not division.divides_rows and division.count_persons() < num_examples
     return hold_out(root, task, splits, has_changed=has_changed)
 
 

@@ -55,6 +55,9 @@ def test_three_sites_find_the_brain_and_the_report_shows_their_masks(tmp_path):
     for _, wanted, found in map(np.array, pictures.values()):
         assert 0.75 < 2 * (wanted & found).sum() / (wanted.sum() + found.sum()) < 1
     assert "predicted mask" in (run.folder / "report" / "report.html").read_text()
+    assert main(["chain", "report", str(run.folder / "run"), "--out", str(tmp_path / "shared")]) == 0
+    assert "predicted mask" not in (tmp_path / "shared" / "report.html").read_text()
+    assert not list((tmp_path / "shared").glob("masks*"))
 
 
 def test_most_hospitals_are_better_together_and_the_report_shows_the_larger_ones(tmp_path):

@@ -270,7 +270,8 @@ def contribution(
 @chain.command(example="chain report --out page")
 @chain_argument
 @option("--out", DIR, "directory for the report (default: report/ in a run, or else NAME-report)")
-def report(location: ChainLocation, out: Path | None, console: Console) -> None:
+@flag("--reveal-persons", "also show the test images that a segmentation's run has stored, with their masks")
+def report(location: ChainLocation, out: Path | None, reveal_persons: bool, console: Console) -> None:
     """Write a page about a chain: its metric, trust, rejections, bytes.
 
     PATH is a run, a system or an exported chain (default: the newest run).
@@ -299,6 +300,11 @@ def report(location: ChainLocation, out: Path | None, console: Console) -> None:
         with closing(location.open_with_log()) as reader, show_steps("reading", console) as progress:
             facts = tuple(list_study_facts(reader, location.read_annotations(reader)))
             summary = dataclasses.replace(read_summary(reader, root, progress), study_facts=facts)
+        if summary.masks is not None and reveal_persons:
+            chain_arguments.append("--reveal-persons")
+        elif summary.masks is not None:
+            summary = dataclasses.replace(summary, masks=None)
+            console.say("The report shows no test image; to see some with their masks, add --reveal-persons.")
         write_chain_report(summary, out, shlex.join(["flobc", "chain", "report", *chain_arguments]))
 
     last_test = next((row.test for row in reversed(summary.blocks) if row.test), {})

@@ -39,13 +39,17 @@ class Division:
             so, and keeps its division.
         known_parts: The parts that persons have had in the model's training so far.
         parts: The parts of the persons in the data that is loaded.
-        test_persons: The person of each of its test examples, if it is a table or chats.
+        persons: For training, validation and test, the person of each example, if the data is a table or chats.
     """
 
     divides_rows: bool = False
     known_parts: KnownParts = field(default_factory=dict)
     parts: KnownParts = field(default_factory=dict)
-    test_persons: Indices | None = None
+    persons: tuple[Indices, ...] = ()
+
+    def count_persons(self) -> int:
+        """Return the number of persons in the data that is loaded. Copies of an image or an array are one."""
+        return len(np.unique(np.concatenate(self.persons))) if self.persons else len(self.parts)
 
 
 class DividingTask(Protocol):

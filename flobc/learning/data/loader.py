@@ -117,7 +117,7 @@ from flobc.learning.data.table_encoding import (
     refit_encoding,
 )
 from flobc.learning.data.task_uri import CHAT_FILE, TaskUri, is_pretrained, resolve
-from flobc.learning.data.time_order import describe_periods, describe_time_order, read_times
+from flobc.learning.data.time_order import describe_periods, describe_time_order, find_series_time, read_times
 from flobc.learning.task_api.copies import number_array_copies, number_copies
 from flobc.learning.task_api.task import Examples, Indices, Splits, concatenate
 from flobc.text.did_you_mean import suggest
@@ -660,6 +660,11 @@ def _load_table(
     if by_file and not options.division.divides_rows:
         require_distinct_sites(cohort.table, _list_contents(cohort.table, columns, options))
 
+    if given_schema is None and not options.division.divides_rows and _has_random_test(cohort, options):
+        series_time = find_series_time(
+            cohort.table, _list_inputs(cohort.table, options), cohort.labels, persons.numbers, cohort.groups
+        )
+        options = replace(options, split_by=series_time)
     division = _divide_table(cohort, divided_persons, options, given_schema)
     training = cohort.table.select(division.rows[0].tolist())
 
@@ -1014,12 +1019,18 @@ def _divide_table(
     if persons.num_copies:
         notes.append(f"copies of another row, which stay in its part: {persons.num_copies}")
 
-    has_random_test = not options.split_by and (cohort.given_parts is None or "test" not in cohort.given_parts)
-    if has_random_test:
-        others = [name for name in table.columns if name not in (options.label, options.time, options.partition_by)]
+    if _has_random_test(cohort, options):
         has_groups = bool(persons.column) or cohort.groups is not None
-        warnings += describe_time_order(table, others, cohort.labels, has_groups=has_groups)
+        warnings += describe_time_order(table, _list_inputs(table, options), cohort.labels, has_groups=has_groups)
     return _Division(rows, notes, warnings)
+
+
+def _has_random_test(cohort: _Cohort, options: DataOptions) -> bool:
+    return not options.split_by and (cohort.given_parts is None or "test" not in cohort.given_parts)
+
+
+def _list_inputs(table: Table, options: DataOptions) -> list[str]:
+    return [name for name in table.columns if name not in (options.label, options.time, options.partition_by)]
 
 
 def _describe_late_groups(groups: Names | None, train: Indices) -> list[str]:

@@ -10,7 +10,7 @@ import numpy.typing as npt
 
 from flobc.errors import UsageError
 from flobc.learning.data.disclosure import FEWEST_PERSONS
-from flobc.learning.data.division import DividingTask
+from flobc.learning.data.division import TEST, DividingTask
 from flobc.learning.data.partitioning import list_members
 from flobc.learning.task_api.calls import is_stateful, measure
 from flobc.learning.task_api.capabilities import SegmentingTask, has_capability, has_members
@@ -92,9 +92,9 @@ def omit_small_sites(
         sites: The site of each test example, of shape (N,).
     """
     sizes = {row["site"]: row["examples"] for row in rows}
-    persons = task.get_division().test_persons if has_members(task, DividingTask) else None
-    if persons is not None and sites is not None:
-        sizes = {site: len(np.unique(persons[sites == site])) for site in sizes}
+    persons = task.get_division().persons if has_members(task, DividingTask) else ()
+    if persons and sites is not None:
+        sizes = {site: len(np.unique(persons[TEST][sites == site])) for site in sizes}
 
     num_omitted = 0
     for site in sorted(sizes, key=sizes.__getitem__):

@@ -28,6 +28,8 @@ _SORTED = 0.8
 _SMOOTH = 0.8
 """Without a time column, only so high a correlation of neighbouring labels suggests a series."""
 _STANDARD_ERRORS = 4
+_SERIES = 0.1
+"""From this correlation of neighbouring labels on, a random test is clearly too easy. A slow trend gives less."""
 
 
 def read_times(table: Table, column: str) -> Numbers:
@@ -120,6 +122,40 @@ def describe_periods(table: Table, column: str, times: Numbers, parts: Sequence[
         newest = rows[times[rows].argmax()]
         periods.append(f"{name} {len(rows)} rows, {cells[oldest]} to {cells[newest]}")
     return f"split by {column}: {'; '.join(periods)}"
+
+
+def find_series_time(
+    table: Table, names: Sequence[str], labels: npt.NDArray[Any], persons: Indices, sites: npt.NDArray[np.str_] | None
+) -> str:
+    """Return the column by which a table must be divided, because persons close in time have similar labels.
+
+    The result is empty if there is none, or if such a division would leave a site or a class without training rows.
+
+    Args:
+        table: The rows.
+        names: The columns that may hold the time.
+        labels: Class numbers or targets, of shape (N,).
+        persons: The person of each row. Those of one person stay together anyway, so only the first one counts.
+        sites: The site of each row, if there are sites. Their differences are no effect of time.
+    """
+    site_numbers = np.zeros(len(table), np.int64) if sites is None else np.unique(sites, return_inverse=True)[1]
+    rows = np.random.default_rng(0).permutation(np.unique(persons, return_index=True)[1])
+    if len(rows) < _FEWEST_ROWS:
+        return ""
+    by_chance = _correlate(labels[rows[np.argsort(site_numbers[rows], kind="stable")]])
+    threshold = by_chance + max(_SERIES, _STANDARD_ERRORS / len(rows) ** 0.5)
+
+    for name in names:
+        if not _orders_rows(table, name, labels) or np.isnan(times := _parse_times(table, name)).any():
+            continue
+        if _correlate(labels[rows[np.lexsort((times[rows], site_numbers[rows]))]]) <= threshold:
+            continue
+
+        is_oldest = times < np.median(times)
+        strata = [site_numbers] if labels.dtype.kind == "f" else [site_numbers, labels]
+        if all(np.isin(each, each[is_oldest]).all() for each in strata):
+            return name
+    return ""
 
 
 def describe_time_order(table: Table, names: Sequence[str], labels: npt.NDArray[Any], *, has_groups: bool) -> list[str]:

@@ -185,7 +185,7 @@ class ChatTask(DataTask):
         part_numbers = np.repeat(range(len(parts)), list(map(len, parts)))[encoded.kept]
         rows = [np.flatnonzero(part_numbers == number) for number in range(len(parts))]
         self._persons = tuple(np.concatenate(data.persons)[encoded.kept][part_rows] for part_rows in rows)
-        self._division = replace(self._division, parts=data.parts, test_persons=self._persons[-1])
+        self._division = replace(self._division, parts=data.parts, persons=self._persons)
         site_names: list[Any] = [splits.groups, splits.validation_groups, splits.test_groups]
         groups = None if splits.groups is None else np.concatenate(site_names)[encoded.kept]
         return build_splits([encoded.examples[part_rows] for part_rows in rows], rows, groups)

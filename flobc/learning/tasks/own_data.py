@@ -316,8 +316,7 @@ class DataTask(TorchTask):
                     logger.warning("%s", warning)
 
             self._data = replace(data, training=None, rows=None)
-            test_persons = data.persons[-1] if data.persons else None
-            self._division = replace(data_options.division, parts=data.parts, test_persons=test_persons)
+            self._division = replace(data_options.division, parts=data.parts, persons=data.persons)
             self._table = None if data.rows is None else (path, replace(data_options, encode_picture=None))
 
             labels = data.splits.train.labels

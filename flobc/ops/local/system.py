@@ -76,6 +76,7 @@ from flobc.preparation.genesis_builder import RequireRoom, list_first_vectors, p
 from flobc.preparation.member_names import NO_NAMES, GivenNames
 from flobc.preparation.resolve import note_codec_reason
 from flobc.preparation.run_sites import list_sites, name_sites
+from flobc.preparation.stored_encoding import record_data
 from flobc.preparation.unserved_sites import require_decisions
 from flobc.protocol.genesis import get_chain_id, validate_admission
 from flobc.protocol.identity import Identity
@@ -171,6 +172,7 @@ def create_system(
         (root / "nodes" / f"ledger-{index}").mkdir(parents=True, exist_ok=True)
     settings = note_codec_reason(settings, prepared.settings)
     save_genesis_and_settings(root, settings, state_budget(prepared.genesis, settings.dp_epsilon))
+    record_data(root, task, None if shards is None else shards.splits)
     mark_own(root)
 
 

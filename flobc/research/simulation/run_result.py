@@ -479,7 +479,8 @@ class RunResult:
     def best_height(self) -> int | None:
         """The height of the model with the validators' best ``monitor``, by default the loss; None if there is none.
 
-        The test set has no part in this. Neither has the last model, which only a further block would measure.
+        The test set has no part in this. Neither has the last model, which only a further block would measure. There
+        is none if the validators have changed, because their data has too.
         """
         return None if self.best is None else self.best.height
 
@@ -499,7 +500,7 @@ class RunResult:
             NotFoundError: If the validators have measured no model.
         """
         if self.best is None:
-            raise NotFoundError("The validators have measured no model of this run; use the last model.")
+            raise NotFoundError("No model is best, because the validators have measured none, or have changed.")
         return read_model(self.open_chain(), self.best.height)
 
     @cached_property

@@ -475,6 +475,7 @@ def _build_result(
     """Collect the blocks, tests and counters of the run so far. A resumed run includes its earlier tests."""
     earlier_tests = {} if request.root is None else load_tests(request.root)
     blocks = [deps.stores.blocks.get(height) for height in range(1, engine.state.height + 1)]
+    validator_sets = {block.header.validators for block in blocks if block is not None}
     network_bytes = engine.network.bytes if isinstance(engine, FaultyEngine) else {}
 
     result = RunResult(
@@ -492,7 +493,7 @@ def _build_result(
         test_groups=deps.shards.test_groups,
         splits=deps.shards.splits,
         probes=probes,
-        best=engine.best,
+        best=engine.best if len(validator_sets) <= 1 else None,  # other validators measure on other data
         site_nodes=list_sites(deps.prepared, deps.shards),
         scenario=request.scenario_text,
         virtual_ms=engine.clock.now_ms,

@@ -3,11 +3,14 @@
 from contextlib import closing
 from pathlib import Path
 
+from flobc.chain.best_model import list_best
 from flobc.chain.readers import open_chain
+from flobc.chain.rebuild_ledger import rebuild
 from flobc.explorer.state import Explorer
 from flobc.report.chain_report import read_summary
 from tests.releases.checks import flobc
 from tests.releases.samples import unpack_sample
+from tests.support.stepped_chain import build_ledger_stores
 from tests.support.waiting import wait_until
 
 CHAIN = Path(__file__).parents[2] / "chains" / "reconfiguration.flobc.zip"
@@ -30,6 +33,14 @@ def test_cards_and_the_status_say_on_whose_data_a_loss_was_measured(tmp_path):
     assert f"on the data of validator-0, {STAYING}: loss 1.0841" in cards[0]
     assert f"on the data of {STAYING}: loss 0.9180" in cards[1]
     assert [DEPARTED in text for text in (*cards, flobc("status", CHAIN))] == [False, True, True]
+
+
+def test_a_rebuilt_ledger_keeps_the_best_model_of_each_period():
+    with closing(open_chain(CHAIN)) as reader:
+        former, _ = list_best(reader)
+        stores = build_ledger_stores(reader.genesis)
+        rebuild(reader, stores)
+    assert list(stores.index.list_former_best().values()) == [former.block.header.model]
 
 
 def test_curves_mark_the_change():

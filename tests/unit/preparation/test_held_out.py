@@ -12,6 +12,7 @@ from PIL import Image
 
 from flobc import Examples, Splits, split_three_ways
 from flobc.cli.main import main
+from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import DataError
 from flobc.learning.data.division import Division
 from flobc.learning.data.loader import DataOptions, load_own
@@ -19,7 +20,13 @@ from flobc.learning.data.site_results import omit_small_sites
 from flobc.learning.data.task_uri import format_encoding
 from flobc.learning.task_api.task import DataSource, compute_tensor_digest
 from flobc.learning.tasks import get_task
+from flobc.ops.local.system import create_system
+from flobc.preparation.data_shards import build_shards, find_source, load_validation_shard
+from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.held_out import hold_out
+from flobc.preparation.resolve import resolve
+from flobc.preparation.run_sites import list_sites
+from flobc.preparation.stored_encoding import find_test_set, restore_encoding
 
 RNG = np.random.default_rng(0)
 TRAITS = RNG.normal(size=(600, 6)).round(3)
@@ -110,6 +117,12 @@ def write_corrected():
     return "t.csv"
 
 
+def load_series():
+    """Each coin holds for five days, in which the traits hardly change."""
+    days = np.datetime64("2020-01-01") + np.arange(1500)
+    return load(write("t.csv", np.repeat(EVERYONE[:300], 5), 0.02, day=days), drop=("day",))
+
+
 IDS = [f"P{person}" for person in VISITS]
 GAPPED_IDS = [each if row % 3 else "" for row, each in enumerate(IDS)]
 LEAKS = {
@@ -123,6 +136,7 @@ LEAKS = {
     "visits that are split by time": lambda: load(
         write("t.csv", VISITS, 0.02, patient=IDS, day=RNG.permutation(1500)), split_by="day", drop=("day",)
     ),
+    "neighbouring days": load_series,
     "copies with their own row numbers": lambda: load(write("t.csv", VISITS, row=np.arange(1500))),
     "training rows in the test file": lambda: load(write_two("train", "test", np.arange(200, 600))),
     "copies in arrays": load_arrays,
@@ -264,6 +278,47 @@ def test_the_nodes_of_an_earlier_system_derive_its_encoding_and_division():
     task.expect_encoding(compute_tensor_digest("uint8", (len(contents),), contents))
     assert task.load(DataSource()).train.digest() == earlier.splits.train.digest()
     assert format_encoding(task.get_encoding()) == contents
+
+
+@pytest.mark.parametrize(
+    ("persons", "change", "has_results"),
+    [
+        (VISITS, "nothing", True),
+        (EVERYONE, "new rows", False),
+        (EVERYONE, "earlier release", True),
+        (VISITS, "earlier release", False),
+    ],
+)
+def test_a_system_has_test_results_only_with_the_parts_of_its_start(persons, change, has_results):
+    Path("schema.json").write_text(json.dumps(load_own(write("t.csv", persons), DataOptions("y")).encoding))
+    settings, task = resolve({"task": "data:t.csv?schema=schema.json", "data_dir": Path.cwd()}, purpose="system")
+    create_system(Path("system"), settings, task, ledgers=1)
+
+    if change == "new rows":
+        write("t.csv", np.arange(510))
+    if change == "earlier release":
+        Path("system/encoding.json").unlink()
+    task = get_task(settings.task)
+    restore_encoding(Path("system"), task)
+    held_out = find_test_set(Path("system"), task, task.load(find_source(Path.cwd(), settings.seed)))
+    assert (not held_out.reason, len(held_out.splits.test) > 0) == (has_results, has_results)
+
+
+def test_no_validator_measures_fewer_than_five_persons():
+    """STUDY-14. The small site has 12 validation rows, but of only 2 patients."""
+    persons = np.repeat(EVERYONE[:110], 6)
+    write("t.csv", persons, 0.02, patient=persons, site=np.where(persons < 10, "small", "large"))
+    given = {"task": "data:t.csv?label=y&partition_by=site", "trainers": 2, "partition": "groups"}
+    settings, task = resolve(given | {"validator_partition": "sites", "data_dir": Path.cwd()})
+    shards = build_shards(settings, task)
+
+    validated = task.get_division().persons[1]
+    assert sorted(len(set(validated[rows])) for rows in shards.validators.rows) == [7, 20]
+    sites = list_sites(prepare_chain(settings, task, shards=shards), shards)
+    assert {site.name: site.validator is None for site in sites} == {"large": False, "small": True}
+    for index in range(2):
+        assignment = ShardAssignment(index, 2, "groups", settings.seed, Path.cwd(), "sites")
+        assert load_validation_shard(task, assignment, 2).digest() == shards.validators[index].digest()
 
 
 def test_a_visit_without_its_patient_only_validates():

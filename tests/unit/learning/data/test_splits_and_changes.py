@@ -79,7 +79,7 @@ def test_invalid_times(tmp_path, columns, message):
         (STEPS[::-1], {"seen": DAYS}, True),
         (STEPS, {"week": STEPS % 50}, True),
         (STEPS, {"y": DRIFT}, True),
-        (SHUFFLED, {"seen": DAYS, "y": DRIFT > 0}, True),
+        (SHUFFLED, {"seen": DAYS, "y": STEPS > 150}, True),  # the older rows lack a class
         (SHUFFLED, {"seen": DAYS}, False),
         (SHUFFLED, {"birth_date": DAYS, "year_built": STEPS, "y": STEPS}, False),
         (STEPS, {"y": np.sort(NOISE)}, False),
@@ -87,6 +87,21 @@ def test_invalid_times(tmp_path, columns, message):
 )
 def test_a_table_that_looks_ordered_in_time_gets_a_warning(tmp_path, order, columns, warns):
     assert ("--split-by" in " ".join(load_own(write(tmp_path, order, **columns), DataOptions("y")).warnings)) == warns
+
+
+@pytest.mark.parametrize(
+    ("columns", "site", "split_by"),
+    [
+        ({"y": DRIFT}, "", "seen"),
+        ({"y": STEPS // 10 % 2}, "", "seen"),
+        ({}, "", ""),
+        ({"y": DRIFT, "site": STEPS % 2}, "site", "seen"),
+        ({"y": DRIFT, "site": STEPS // 120}, "site", ""),  # the second site would have no training rows
+    ],
+)
+def test_a_table_whose_labels_follow_its_dates_is_divided_by_them(tmp_path, columns, site, split_by):
+    data = load_own(write(tmp_path, SHUFFLED, seen=DAYS, **columns), DataOptions("y", partition_by=site))
+    assert data.rows.split_by == data.encoding.get("split_by", "") == split_by
 
 
 def test_a_run_prints_its_periods(tmp_path, capsys):
