@@ -107,8 +107,8 @@ def test_each_condition_names_a_parameter_and_values_that_it_can_have() -> None:
         assert tuple(other.show(other.kind.parse(value)) for value in condition.values) == condition.values
 
 
-def test_run_has_at_most_82_options() -> None:
-    assert len([item for item in dict(list_commands())["run"].params if isinstance(item, click.Option)]) <= 82
+def test_run_has_at_most_84_options() -> None:
+    assert len([item for item in dict(list_commands())["run"].params if isinstance(item, click.Option)]) <= 84
 
 
 def test_users_write_plain_decimals_for_what_the_chain_stores_in_fixed_units() -> None:

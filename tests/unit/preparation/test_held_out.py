@@ -11,6 +11,7 @@ import pytest
 from PIL import Image
 
 from flobc import Examples, Splits, split_three_ways
+from flobc.chain.local_system_directory import MARKER
 from flobc.cli.main import main
 from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import DataError
@@ -293,6 +294,7 @@ def test_a_system_has_test_results_only_with_the_parts_of_its_start(persons, cha
     Path("schema.json").write_text(json.dumps(load_own(write("t.csv", persons), DataOptions("y")).encoding))
     settings, task = resolve({"task": "data:t.csv?schema=schema.json", "data_dir": Path.cwd()}, purpose="system")
     create_system(Path("system"), settings, task, ledgers=1)
+    Path("system", MARKER).touch()  # as its first start does
 
     if change == "new rows":
         write("t.csv", np.arange(510))
