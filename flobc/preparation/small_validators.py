@@ -22,7 +22,7 @@ def fill_small_shards(rows: Sequence[Indices], persons: Indices) -> dict[int, In
     {1: array([0, 2, 3, 4, 5, 8, 9])}
     """
     first_rows = np.sort(np.unique(persons, return_index=True)[1])
-    filled = {}
+    filled: dict[int, Indices] = {}
     for index, shard_rows in enumerate(rows):
         own_persons = np.unique(persons[shard_rows])
         if len(own_persons) < min(FEWEST_PERSONS, len(first_rows)):
