@@ -22,7 +22,7 @@ from contextlib import suppress
 from flobc.errors import DataError, NotFoundError, TransientError
 from flobc.learning.task_api.task import Vector
 from flobc.node.learning_engine import LearningEngine
-from flobc.numerics.sketches import Sketcher
+from flobc.numerics.sketches import SKETCH_SIZE, Sketcher
 from flobc.ports.stores import ModelStore
 from flobc.protocol.encoding import tagged
 from flobc.protocol.genesis import get_chain_id
@@ -55,6 +55,8 @@ class PublicDirections:
 
         sizes = [math.prod(tensor.shape) for tensor in engine.genesis.model.tensors if tensor.kind == "train"]
         self.sketcher = Sketcher(sizes, int.from_bytes(self._secret))
+        # Release 3.0.0 stored a tensor beyond an equal part of the sketch in another form, which must not be read.
+        self._form = b"2" if max(sizes) > SKETCH_SIZE // len(sizes) else b""
 
     def list_known(self, duty: Assess, parent_direction: Vector) -> list[Vector] | None:
         """Return the sketches of the directions that are not new in a round, or None if a model's sketch is missing.
@@ -132,5 +134,5 @@ class PublicDirections:
         return None
 
     def _compute_key(self, kind: bytes, height: int) -> bytes:
-        """Return the key of a sketch in the store. Sketches with other signs have other keys."""
-        return hashlib.sha256(self._secret + kind + height.to_bytes(8)).digest()
+        """Return the key of a sketch in the store. Sketches with other signs or another form have other keys."""
+        return hashlib.sha256(self._secret + self._form + kind + height.to_bytes(8)).digest()

@@ -1,8 +1,11 @@
 """Sketches: short vectors whose dot products estimate those of a model's long vectors.
 
-Theory of operation: each tensor is cut into rows of equal width. The rows get random signs, and are added. This is a
-count sketch (Charikar, Chen and Farach-Colton, ICALP 2002) that reads each number once, in parts of any size. A tensor
-that is no longer than the width stays as it is, so the sketch of a small model is exact.
+Theory of operation: each tensor is cut into rows of equal width. Each number gets a random sign, and the rows are
+added. This is a count sketch (Charikar, Chen and Farach-Colton, ICALP 2002) that reads each number once, in parts of
+any size. Small tensors stay as they are, and the others share the room that is left. So the sketch of a model that
+fits is exact, and has no signs.
+
+One sign for a whole row would not do: the rows of a gradient resemble each other, so their errors would add up.
 
 A sketch is linear: the sketch of a sum of vectors is the sum of their sketches. Nothing here has to be exact.
 """
@@ -13,24 +16,34 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 import numpy as np
+import numpy.typing as npt
 
 from flobc.numerics.numba_support import Float32s, kernel, read_only
 
 SKETCH_SIZE = 1 << 17
-"""A sketch has at most about this many numbers, or half a megabyte. A cosine then errs by 0.01 to 0.02 (ADR 102)."""
+"""A sketch has at most about this many numbers, or half a megabyte."""
 SEGMENT_SIZE = 64
 """Each tensor's part of a sketch consists of segments of this many numbers: about the weights of one neuron."""
+_SIGN_STARTS = 1 << 16
+"""A row's signs begin at one of this many places."""
 _RIDGE = 1e-9
 """Lets the projection solve for vectors that are 0 or depend on each other. It is above the rounding of their sums."""
+
+type Signs = npt.NDArray[np.int8]
+type Starts = npt.NDArray[np.uint16]
 
 
 @dataclass(frozen=True)
 class _Fold:
-    """Where a tensor lies in a vector and in a sketch, and the signs of its rows. The last row may be empty."""
+    """Where a tensor lies in a vector and in a sketch, and where each row's signs begin in a table of signs.
+
+    The table takes little memory, and random places in it make the signs of two rows independent.
+    """
 
     in_vector: slice
     in_sketch: slice
-    signs: Float32s
+    signs: Signs
+    sign_starts: Starts
 
 
 class Sketcher:
@@ -48,7 +61,9 @@ class Sketcher:
 
     def __init__(self, sizes: Sequence[int], seed: int) -> None:
         rng = np.random.default_rng(seed)
-        max_width = max(SKETCH_SIZE // len(sizes), SEGMENT_SIZE)
+        max_width = _compute_max_width(sizes)
+        ones = np.ones(max_width, np.int8)
+        signs = rng.choice(np.array([-1, 1], np.int8), max_width + _SIGN_STARTS)
 
         self._folds = []
         self._vector_size = 0
@@ -58,7 +73,10 @@ class Sketcher:
             fold = _Fold(
                 in_vector=slice(self._vector_size, self._vector_size + size),
                 in_sketch=slice(self._sketch_size, self._sketch_size + width),
-                signs=rng.choice(np.array([-1, 1], np.float32), size // width + 1),
+                signs=signs if width < size else ones,
+                sign_starts=rng.integers(
+                    _SIGN_STARTS if width < size else 1, size=math.ceil(size / width), dtype=np.uint16
+                ),
             )
             self._folds.append(fold)
             self._vector_size += size
@@ -77,7 +95,7 @@ class Sketcher:
     def add(self, sketch: Float32s, part: Float32s, start: int) -> None:
         """Add to ``sketch`` the ``part`` of a vector that begins at the coordinate ``start``."""
         for fold, in_part, offset in self._find_folds(start, start + len(part)):
-            _add_rows(read_only(part[in_part]), offset, fold.signs, sketch[fold.in_sketch])
+            _add_rows(read_only(part[in_part]), offset, fold.signs, fold.sign_starts, sketch[fold.in_sketch])
 
     def expand(self, sketch: Float32s, start: int = 0, stop: int | None = None) -> Float32s:
         """Map a sketch back to a vector, with the transpose of the linear map that makes sketches.
@@ -88,7 +106,7 @@ class Sketcher:
         stop = self._vector_size if stop is None else stop
         part = np.zeros(stop - start, np.float32)
         for fold, in_part, offset in self._find_folds(start, stop):
-            _write_rows(part[in_part], offset, fold.signs, read_only(sketch[fold.in_sketch]))
+            _write_rows(part[in_part], offset, fold.signs, fold.sign_starts, read_only(sketch[fold.in_sketch]))
         return part
 
     def _find_folds(self, start: int, stop: int) -> Iterator[tuple[_Fold, slice, int]]:
@@ -106,6 +124,17 @@ class Sketcher:
             yield fold, in_part, offset_in_tensor
 
 
+def _compute_max_width(sizes: Sequence[int]) -> int:
+    """Return the widest rows with which the sketch fits, if the tensors that are shorter take only what they need."""
+    room = SKETCH_SIZE
+    for num_placed, size in enumerate(sorted(sizes)):
+        equal_part = room // (len(sizes) - num_placed)
+        if size > equal_part:
+            return max(equal_part, SEGMENT_SIZE)
+        room -= size
+    return max(sizes)
+
+
 def _choose_width(size: int, max_width: int) -> int:
     """Return the width of a tensor's rows. It has no factor of the shape, or similar neurons would share a column."""
     if size <= max_width:
@@ -114,30 +143,30 @@ def _choose_width(size: int, max_width: int) -> int:
 
 
 @kernel
-def _add_rows(values: Float32s, offset: int, signs: Float32s, columns: Float32s) -> None:
-    """Add each of the ``values``, with the sign of its row, to its column. They begin at ``offset`` of their tensor."""
+def _add_rows(values: Float32s, offset: int, signs: Signs, sign_starts: Starts, columns: Float32s) -> None:
+    """Add each of the ``values``, with its sign, to its column. They begin at ``offset`` of their tensor."""
     position = 0
     while position < len(values):  # one row in each pass; the first and the last may be incomplete
         row, column = divmod(offset + position, len(columns))
         sums = columns[column : column + len(values) - position]
         row_values = values[position:]
-        sign = signs[row]
+        row_signs = signs[sign_starts[row] + column :]
         for i in range(len(sums)):
-            sums[i] += sign * row_values[i]
+            sums[i] += np.float32(row_signs[i]) * row_values[i]
         position += len(sums)
 
 
 @kernel
-def _write_rows(values: Float32s, offset: int, signs: Float32s, columns: Float32s) -> None:
-    """Set each of the ``values`` to its column, with the sign of its row. They begin at ``offset`` of their tensor."""
+def _write_rows(values: Float32s, offset: int, signs: Signs, sign_starts: Starts, columns: Float32s) -> None:
+    """Set each of the ``values`` to its column, with its sign. They begin at ``offset`` of their tensor."""
     position = 0
     while position < len(values):  # one row in each pass; the first and the last may be incomplete
         row, column = divmod(offset + position, len(columns))
         sums = columns[column : column + len(values) - position]
         row_values = values[position:]
-        sign = signs[row]
+        row_signs = signs[sign_starts[row] + column :]
         for i in range(len(sums)):
-            row_values[i] = sign * sums[i]
+            row_values[i] = np.float32(row_signs[i]) * sums[i]
         position += len(sums)
 
 

@@ -78,8 +78,8 @@ def test_an_install_trains_on_all_data_as_a_run_does(
     contributions = {statement["names"][row["key"]]: row["contribution"] for row in statement["contributions"]}
     in_run = {f"flobc-trainer-{row['trainer']}": row["contribution"] for row in run.contribution}
     print(f"contributions {contributions}, in a run {in_run}")
-    # Each install has new keys, from which the signs of the validators' sketches follow. That moves shares by 0.08.
-    assert compute_shares(contributions) == pytest.approx(compute_shares(in_run), abs=0.1)
+    # Each install has new keys, which must not move the shares.
+    assert compute_shares(contributions) == pytest.approx(compute_shares(in_run), abs=0.02)
 
 
 def test_invalid_install_that_a_run_refuses_starts_no_service(release: Release, tmp_path: Path) -> None:
