@@ -106,7 +106,7 @@ def measure_correlations(settings: RunSettings) -> dict[str, float]:
     exact = measure_exact(result, result.prepared.settings)
 
     keys = [result.prepared.trainers[row["trainer"]].public_key for row in result.contribution]
-    stated = [-row["rank"] for row in result.contribution]
+    stated = [row["contribution"] for row in result.contribution]
     correlations = {f"{game} game": float(spearmanr(stated, [exact[game][key] for key in keys])[0]) for game in GAMES}
 
     misses = [abs(row["contribution"] - exact["mean"][key]) for row, key in zip(result.contribution, keys, strict=True)]

@@ -6,7 +6,10 @@ loss is divided among the updates by novelty and weight. An update that is longe
 charged, even if the update was left out for low trust and so did none.
 
 Each validator's estimates are summed over the blocks. The statement is the trimmed mean of these sums, so a lying
-validator is either trimmed or near the honest ones. Its uncertainty is the standard error of this mean.
+validator is either trimmed or near the honest ones.
+
+Each validator has its own examples and its own key, so their disagreement shows the error from both. It gives each
+contribution an interval. Trainers whose intervals overlap share a rank.
 
 The input is only certified blocks, so anyone can recompute the statement without a key. It has no effect on the chain.
 
@@ -14,6 +17,7 @@ The input is only certified blocks, so anyone can recompute the statement withou
 """
 
 import dataclasses
+import itertools
 import math
 import statistics
 from collections import defaultdict
@@ -38,6 +42,9 @@ HARM_DEVIATIONS = 6
 """A negative score this many median absolute deviations below the median is harm. 5 charged honest non-IID updates."""
 CHANCE_SHARE = 0.2
 """Updates without data reach this share of the median novelty by chance. So only the novelty above it earns."""
+MARGIN_ERRORS = 3
+"""An interval reaches this many standard errors to each side. With 2, it missed too often, because few validators give
+only a rough error."""
 
 
 @dataclass(frozen=True)
@@ -46,6 +53,7 @@ class Account:
 
     Attributes:
         values: Each validator's estimate of the contribution, in the unit of the task's loss. Shape (validators,).
+        variance: The sum of the squared errors of the single updates' values.
         updates: The number of the trainer's updates that these blocks decide.
         used: The number of those with a share in a model.
         configured_at: The height of the block that made the configuration.
@@ -53,6 +61,7 @@ class Account:
     """
 
     values: Floats
+    variance: float = 0
     updates: int = 0
     used: int = 0
     configured_at: int = 0
@@ -63,6 +72,7 @@ def add_accounts(accounts: Sequence[Account]) -> Account:
     """Return the sum of one or more accounts of one configuration."""
     return Account(
         values=np.sum([account.values for account in accounts], axis=0),
+        variance=math.fsum(account.variance for account in accounts),
         updates=sum(account.updates for account in accounts),
         used=sum(account.used for account in accounts),
         configured_at=accounts[0].configured_at,
@@ -75,20 +85,29 @@ class Contribution:
     """One trainer's line of a statement.
 
     Attributes:
-        rank: Its place in the statement; 1 is the highest contribution.
+        rank: Its place in the statement; 1 is the highest. Trainers that cannot be told apart share their first place.
+        last_rank: The last of the places that it shares.
         trainer: Its public key.
         value: Its part of the fall of the loss, in the unit of the task's loss.
-        error: The standard error of ``value``, or None if the chain has only one validator.
+        error: The standard error of ``value`` from the validators' sums alone, or None if there is only one validator.
+        margin: How far the interval reaches to each side of ``value``, or None if a part of it rests on one validator.
         updates: The number of its decided updates.
         used: The number of those with a share in a model.
     """
 
     rank: int
+    last_rank: int
     trainer: bytes
     value: float
     error: float | None
+    margin: float | None
     updates: int
     used: int
+
+    @property
+    def interval(self) -> tuple[float, float] | None:
+        """The range of the value that other validators would state on average, or None if it is unknown."""
+        return None if self.margin is None else (self.value - self.margin, self.value + self.margin)
 
 
 @dataclass(frozen=True)
@@ -130,6 +149,8 @@ def estimate_block(block: Block, version: int = PROTOCOL_VERSION) -> list[tuple[
     body = block.body
 
     values = np.zeros((len(header.validators), len(body.decisions)))
+    variances = np.zeros(len(body.decisions))
+    num_faulty = get_fault_tolerance(len(header.validators))
     is_unmeasured = False
     if body.passes and body.scored and header.model_step is not None:
         if has_plain_statement(version):
@@ -138,14 +159,16 @@ def estimate_block(block: Block, version: int = PROTOCOL_VERSION) -> list[tuple[
         else:
             estimates = _estimate_values(body)
             # The median of the estimates stands in for the missing ones, so honest estimates must be the majority.
-            is_unmeasured = len(estimates) <= 2 * get_fault_tolerance(len(header.validators))
+            is_unmeasured = len(estimates) <= 2 * num_faulty
         if not is_unmeasured:
             values[:, body.scored] = _fill_absent(header.validators, estimates)
+            variances[body.scored] = _compute_variance(np.array(list(estimates.values())), num_faulty)
 
     accounts = []
     for index, decision in enumerate(body.decisions):
         account = Account(
             values[:, index],
+            variance=float(variances[index]),
             updates=1,
             used=int(decision.share > 0),
             configured_at=header.configured_at,
@@ -268,7 +291,11 @@ class ContributionTotals:
         """Return the contribution of each trainer that has an account, from the highest to the lowest."""
         ranked = [_sum_configurations(key, list(accounts.values())) for key, accounts in self._accounts.items()]
         ranked.sort(key=lambda contribution: (-contribution.value, contribution.trainer))
-        return tuple(dataclasses.replace(contribution, rank=rank) for rank, contribution in enumerate(ranked, 1))
+        return tuple(
+            dataclasses.replace(contribution, rank=start + 1, last_rank=stop)
+            for start, stop in itertools.pairwise([0, *_find_gaps(ranked), len(ranked)])
+            for contribution in ranked[start:stop]
+        )
 
     def build_statement(self, first: int, last: int, missing: Iterable[int] = ()) -> Statement:
         """Return the statement for the added blocks.
@@ -280,6 +307,15 @@ class ContributionTotals:
         """
         unmeasured = sum(account.unmeasured for accounts in self._accounts.values() for account in accounts.values())
         return Statement(get_chain_id(self._genesis), first, last, _find_spans(missing), self.rank(), unmeasured)
+
+
+def _find_gaps(ranked: Sequence[Contribution]) -> list[int]:
+    """Return each position in descending contributions at which all intervals before it lie above all later ones."""
+    intervals = [item.interval or (-math.inf, math.inf) for item in ranked]
+    lowest_before = itertools.accumulate((low for low, _ in intervals), min)
+    highest_after = list(itertools.accumulate((high for _, high in reversed(intervals)), max))[::-1]
+    pairs = zip(lowest_before, highest_after[1:], strict=False)
+    return [position for position, (low, high) in enumerate(pairs, 1) if low > high]
 
 
 def _find_spans(heights: Iterable[int]) -> tuple[tuple[int, int], ...]:
@@ -297,17 +333,52 @@ def _sum_configurations(trainer: bytes, accounts: Sequence[Account]) -> Contribu
     """Return a trainer's contribution from its accounts, one for each configuration. The caller sets the rank.
 
     The value is the sum of the accounts' trimmed means. Their standard errors are combined as independent errors.
+    Their margins add up, because most validators stay, and with them their errors.
     """
     trimmed_means = [_trim(account.values, get_fault_tolerance(len(account.values))) for account in accounts]
     errors = [error for _, error in trimmed_means if error is not None]
+    margin = math.fsum(map(_compute_margin, accounts))
     return Contribution(
         rank=0,
+        last_rank=0,
         trainer=trainer,
         value=math.fsum(value for value, _ in trimmed_means),
         error=math.hypot(*errors) if errors else None,
+        margin=margin if math.isfinite(margin) else None,
         updates=sum(account.updates for account in accounts),
         used=sum(account.used for account in accounts),
     )
+
+
+def _compute_margin(account: Account) -> float:
+    """Return how far the interval of an account reaches to each side, or infinity if that is unknown.
+
+    The validators' sums show all errors, also lasting ones, but so few sums can agree by chance. The single updates
+    show only the errors that change from round to round, but reliably. So the larger of both counts.
+    """
+    if len(account.values) == 1 and account.values.any():
+        return math.inf
+
+    variance_of_sums = float(_compute_variance(account.values, get_fault_tolerance(len(account.values))))
+    # With few updates, both are rough. For one, the factor is about that of Student's t with one degree of freedom.
+    factor = MARGIN_ERRORS * (1 + 1 / max(account.updates, 1))
+    return factor * math.sqrt(max(variance_of_sums, account.variance))
+
+
+def _compute_variance(estimates: Floats, num_faulty: int) -> Floats:
+    """Return the squared standard error of the trimmed mean over the first axis, which has the validators.
+
+    It leaves out the ``num_faulty`` validators without which the others agree best. So liars cannot widen it beyond the
+    honest validators' spread, and it always rests on at least two honest ones. A lone estimate may be all error.
+    """
+    num_kept = len(estimates) - num_faulty
+    if num_kept < 2:
+        return np.square(estimates).max(axis=0)
+
+    ordered = np.sort(estimates, axis=0)
+    variances = [ordered[first : first + num_kept].var(axis=0, ddof=1) for first in range(num_faulty + 1)]
+    variance: Floats = np.min(variances, axis=0) / max(num_kept - num_faulty, 1)
+    return variance
 
 
 def _trim(values: Floats, num_faulty: int) -> tuple[float, float | None]:

@@ -10,11 +10,19 @@ from flobc.old_formats.contribution import PLAIN_MEANING, has_plain_statement
 from flobc.protocol.roles.light_client import require_certified
 from flobc.text.formatting import build_table, show_count
 
-TITLES = ("rank", "trainer", "contribution", "standard error", "updates", "used")
+TITLES = ("rank", "trainer", "contribution", "interval", "updates", "used")
 _MEANING = (
     "A trainer's contribution is its reward: its part of the fall of the validators' loss, summed over the blocks. "
     "Only what is new in an update counts. The chain's steps, noise and a greater length earn nothing, and harm is "
     "charged. A low value does not prove bad intent, because unusual data can lower it too."
+)
+_INTERVALS = (
+    "The interval says how sure a value is: it covers what validators with other keys would state on average. "
+    "Trainers whose intervals overlap share their ranks."
+)
+_NO_INTERVAL = (
+    "A value that rests on one validator has no interval, because nothing shows its error; the statement then puts no "
+    "trainer above another."
 )
 _MAX_SPANS = 5
 _MAX_DRAWN = 20
@@ -23,6 +31,11 @@ _MAX_DRAWN = 20
 def describe_meaning(version: int) -> str:
     """Return what the contributions in a chain of this protocol version mean."""
     return PLAIN_MEANING if has_plain_statement(version) else _MEANING
+
+
+def describe_intervals(statement: Statement) -> str:
+    """Return what a statement's intervals and ranks mean, or why it has none."""
+    return _NO_INTERVAL if any(item.interval is None for item in statement.contributions) else _INTERVALS
 
 
 def read_statement(
@@ -76,10 +89,13 @@ def describe_statement(statement: Statement) -> dict[str, object]:
 
 def describe_contribution(item: Contribution) -> dict[str, object]:
     """Return one line of a statement as JSON data."""
+    low, high = item.interval or (None, None)
     return {
         "rank": item.rank,
         "key": item.trainer.hex(),
         "contribution": item.value,
+        "low": low,
+        "high": high,
         "error": item.error,
         "updates": item.updates,
         "used": item.used,
@@ -122,8 +138,9 @@ def choose_extremes(contributions: Sequence[Contribution]) -> list[Contribution]
 
 def list_cells(item: Contribution, name: str) -> tuple[str, ...]:
     """Return a trainer's cells in a table whose columns are ``TITLES``."""
-    error = "-" if item.error is None else f"{item.error:.2g}"
-    return str(item.rank), name, f"{item.value:.4g}", error, str(item.updates), str(item.used)
+    rank = str(item.rank) if item.rank == item.last_rank else f"{item.rank}-{item.last_rank}"
+    interval = "-" if item.interval is None else " to ".join(f"{end:.4g}" for end in item.interval)
+    return rank, name, f"{item.value:.4g}", interval, str(item.updates), str(item.used)
 
 
 def build_card_section(reader: ChainReader, height: int, names: Mapping[bytes, str]) -> str:
@@ -149,5 +166,6 @@ def build_card_section(reader: ChainReader, height: int, names: Mapping[bytes, s
             list_cells(item, names.get(item.trainer, f"`{item.trainer.hex()}`")) for item in statement.contributions
         ]
         lines += ["", describe_meaning(reader.genesis.version), "", *build_table(TITLES, rows)]
+        lines += ["", describe_intervals(statement)]
         lines += ["", f"To recompute this table from the chain, run `flobc chain contribution PATH --to {height}`."]
     return "\n".join(lines) + "\n"

@@ -117,15 +117,15 @@ def read_statement(genesis: Genesis, index: Index, first: int, last: int) -> Sta
     Blocks that are invalid or not in the index count as missing.
     """
     accounts = index.select(
-        "SELECT trainer, estimates, used, configured_at, unmeasured FROM accounts"
+        "SELECT trainer, estimates, variance, used, configured_at, unmeasured FROM accounts"
         " WHERE height BETWEEN ? AND ? ORDER BY height, place",
         first,
         last,
     )
     totals = ContributionTotals(genesis)
     totals.add(
-        (trainer, Account(np.frombuffer(estimates), 1, used, configured_at, unmeasured))
-        for trainer, estimates, used, configured_at, unmeasured in accounts
+        (trainer, Account(np.frombuffer(estimates), variance, 1, used, configured_at, unmeasured))
+        for trainer, estimates, variance, used, configured_at, unmeasured in accounts
     )
 
     rows = index.select("SELECT height FROM signs WHERE height BETWEEN ? AND ?", first, last)

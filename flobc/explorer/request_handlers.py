@@ -13,7 +13,13 @@ from starlette.responses import HTMLResponse, JSONResponse, RedirectResponse, Re
 
 from flobc.analysis.absences import compute_attendance
 from flobc.analysis.contribution import find_obstacle
-from flobc.analysis.contribution_statement import choose_extremes, describe_meaning, describe_range, list_cells
+from flobc.analysis.contribution_statement import (
+    choose_extremes,
+    describe_intervals,
+    describe_meaning,
+    describe_range,
+    list_cells,
+)
 from flobc.chain.influence_bounds import describe_influence
 from flobc.chain.summary import explain_reason
 from flobc.chain.update_readers import describe_readers
@@ -331,8 +337,8 @@ class Pages:
 
         annotations = explorer.annotations
         bars = [
-            Bar(shorten_name(annotations.get_name(contribution.trainer)), contribution.value, contribution.error or 0.0)
-            for contribution in choose_extremes(statement.contributions)
+            Bar(shorten_name(annotations.get_name(item.trainer)), item.value, item.margin or 0.0)
+            for item in choose_extremes(statement.contributions)
         ]
 
         return self._render_page(
@@ -342,6 +348,7 @@ class Pages:
             is_shortened=first_summed > first,
             meaning=describe_meaning(explorer.reader.genesis.version),
             covered=describe_range(statement),
+            certainty=describe_intervals(statement),
             trust_shares=self._queries.read_trust_shares(last),
             rows=[(contribution, list_cells(contribution, "")) for contribution in statement.contributions],
             chart=draw_bars("Contribution by trainer", "fall of the validators' loss", bars),

@@ -40,7 +40,7 @@ LOCK = "lock"
 PREFIX = "flobc-explorer-"
 MIN_ABANDONED_AGE_S = 60
 """Age below which a temporary directory is never deleted, because its explorer may not have locked it yet."""
-FORMAT = 14
+FORMAT = 15
 """Increase this with every change of the tables or of their content."""
 _CREATE_MARK_TABLE = "CREATE TABLE mark (format INTEGER, release TEXT, chain BLOB)"
 
@@ -187,7 +187,7 @@ CREATE TABLE works (
   elapsed_ms REAL) WITHOUT ROWID;
 CREATE TABLE signs (height INTEGER PRIMARY KEY, found TEXT, figures TEXT);
 CREATE TABLE accounts (
-  height INTEGER, place INTEGER, trainer BLOB, estimates BLOB, used INTEGER,
+  height INTEGER, place INTEGER, trainer BLOB, estimates BLOB, variance REAL, used INTEGER,
   configured_at INTEGER, unmeasured INTEGER, PRIMARY KEY (height, place)) WITHOUT ROWID;
 """
 """The tables ``outcomes`` and ``works`` contain sums over all blocks, so that pages need not compute them.
@@ -462,6 +462,7 @@ class Index:
                     "place": place,
                     "trainer": trainer,
                     "estimates": account.values.tobytes(),
+                    "variance": account.variance,
                     "used": account.used,
                     "configured_at": account.configured_at,
                     "unmeasured": account.unmeasured,

@@ -94,11 +94,11 @@ def draw_chart(
 
 @dataclass(frozen=True)
 class Bar:
-    """One bar of a chart, with the standard error of its value."""
+    """One bar of a chart, with the margin of its interval to each side."""
 
     name: str
     value: float
-    error: float
+    margin: float
 
 
 def draw_bars(title: str, unit: str, bars: Sequence[Bar]) -> Markup:
@@ -106,7 +106,7 @@ def draw_bars(title: str, unit: str, bars: Sequence[Bar]) -> Markup:
     if not bars:
         return Markup('<p class="empty">There is nothing to draw yet.</p>')
 
-    error_bar_ends = [0.0, *(bar.value + side * bar.error for bar in bars for side in (-1, 1))]
+    error_bar_ends = [0.0, *(bar.value + side * bar.margin for bar in bars for side in (-1, 1))]
     ticks = list_ticks(*_widen_range(min(error_bar_ends), max(error_bar_ends)))
     plot_width = WIDTH - 2 * RIGHT - _NAMES_WIDTH
     values_text = "; ".join(f"{bar.name} {bar.value:.4g}" for bar in bars)

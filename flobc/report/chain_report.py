@@ -509,11 +509,11 @@ def _draw_contributions(summary: ChainSummary, output: Path) -> list[str]:
     if not named_contributions:
         return []
 
-    unit = "fall of the validators' loss, with one standard error"
+    unit = "fall of the validators' loss, with intervals"
     labels = AxisLabels("Contribution by trainer", unit, "", tuple(name for name, _ in named_contributions))
     values = [entry.value for _, entry in named_contributions]
-    errors = [entry.error or 0.0 for _, entry in named_contributions]
-    draw_bars(labels, values, errors, output / "contribution")
+    margins = [entry.margin or 0.0 for _, entry in named_contributions]
+    draw_bars(labels, values, margins, output / "contribution")
     return ["contribution"]
 
 
@@ -528,6 +528,7 @@ def _describe_contributions(summary: ChainSummary) -> list[str]:
         rows = [contribution_statement.list_cells(entry, name) for name, entry in named_contributions]
         meaning = contribution_statement.describe_meaning(summary.protocol)
         lines += ["", meaning, "", *build_table(contribution_statement.TITLES, rows)]
+        lines += ["", contribution_statement.describe_intervals(summary.statement)]
         lines += ["", "![Contribution by trainer](contribution.png)"]
 
     num_hidden = len(summary.statement.contributions) - len(named_contributions)

@@ -185,9 +185,13 @@ class TrustGauges:
 
         totals = ContributionTotals(state.genesis)
         totals.add(itertools.chain.from_iterable(self._accounts))
-        values = {contribution.trainer: contribution.value for contribution in totals.rank()}
+        contributions = totals.rank()
+        values = {contribution.trainer: contribution.value for contribution in contributions}
         for key, name in self._trainers.items():
             self._meter.set("flobc_trainer_contribution", values.get(key, 0.0), trainer=name)
+
+        margins = {item.trainer: item.margin for item in contributions if item.margin is not None}
+        self._set_by_trainer("flobc_trainer_contribution_margin", margins)
 
     def _count(self, block: Block) -> None:
         counts = Counter((self._get_label(item.trainer), name_outcome(item)) for item in block.body.decisions)

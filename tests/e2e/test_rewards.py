@@ -1,5 +1,6 @@
 """The contribution statement in whole runs: only work earns, and sabotage is charged."""
 
+import hashlib
 import math
 import shutil
 import statistics
@@ -9,7 +10,10 @@ import pytest
 
 import flobc
 from bench.cheats import STRATEGIES
+from bench.reward_noise import compute_noise, run_with_keys
 from flobc.analysis.contribution_statement import describe_range, read_statement
+from flobc.protocol.encoding import tagged
+from flobc.protocol.genesis import get_chain_id
 from tests.support.selection import slow_except
 
 TASK = "synthetic:examples=12000,features=100,classes=10"
@@ -41,6 +45,32 @@ def test_a_strategy_earns_within_its_bounds(strategy: str) -> None:
     lowest, highest = BOUNDS[strategy]
     assert min(rewards.values()) > 0
     assert lowest < own_reward / statistics.fmean(rewards.values()) < highest
+
+
+def test_other_keys_move_no_share_and_equal_trainers_get_no_order() -> None:
+    """JOINT-3: the network of ``digits`` fits into a sketch, although one of its eight tensors has most weights."""
+    options = {"task": "digits", "trainers": 4, "validators": 2, "rounds": 3, "steps": 3}
+    first, second = (run_with_keys(key_seed, **options) for key_seed in (1, 2))
+    assert {row["key"] for row in first}.isdisjoint(row["key"] for row in second)
+
+    noise = compute_noise([first, second])
+    assert noise.move < 0.01
+    assert (noise.held, noise.ordered) == (1, 0)
+
+
+@pytest.mark.parametrize(("features", "is_read"), [(100, True), (7_000, False)])
+def test_sketches_of_release_3_are_read_unless_their_form_has_changed(
+    tmp_path: Path, features: int, is_read: bool
+) -> None:
+    """That release gave each of the two tensors half of a sketch, so it folded one of 70,000 weights."""
+    task = f"synthetic:examples=300,features={features},classes=10"
+    result = flobc.run(task=task, trainers=1, validators=1, rounds=1, steps=1, workers=1, directory=tmp_path / "run")
+
+    secret = result.prepared.validators[0].derive_secret(tagged("Sketch", get_chain_id(result.state.genesis)))
+    key_of_release_3 = hashlib.sha256(secret + b"model" + bytes(8)).hexdigest()
+    keys = {path.stem for path in (tmp_path / "run" / "sketches" / "0").glob("[!.]*")}
+    assert len(keys) == 2, "the first model and its direction"
+    assert (key_of_release_3 in keys) == is_read
 
 
 @pytest.mark.slow

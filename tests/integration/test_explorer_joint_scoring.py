@@ -61,6 +61,9 @@ def test_the_page_has_the_statement_of_the_range(result: RunResult, address: str
     assert "covers blocks 2 to 4." in text
     shown = re.findall(r'href="/trainers/(\w+)".*?<td class="n">(.*?)</td>', text)
     assert shown == [(row["key"], f"{row['contribution']:.4g}") for row in result.compute_contribution(2, 4)]
+    for row in result.compute_contribution(2, 4):
+        assert f">{row['low']:.4g} to {row['high']:.4g}<" in text
+        assert re.search(rf'<tr><td>{row["rank"]}(-\d)?</td><td><a [^>]*href="/trainers/{row["key"]}"', text)
     for query in ("from=4&to=2", "to=99", "from=x"):
         assert httpx.get(f"{address}/contribution?{query}").status_code == 404
 

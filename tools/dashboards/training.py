@@ -71,8 +71,9 @@ REWARD_AND_PENALTY = Row(
     Panel(
         "Contribution by trainer",
         "The reward: each trainer's part of the fall of the loss in the last 50 blocks. Near 0 after convergence. "
-        "Harm or unusual data makes it negative.",
+        "Harm or unusual data makes it negative. Two trainers have no order unless their margins fit between them.",
         Query(f"avg by (namespace, release, trainer) ({pick('flobc_trainer_contribution')})", "{{trainer}}"),
+        Query(chain_max(pick("flobc_trainer_contribution_margin"), "trainer"), "{{trainer}}, margin"),
         width=HALF,
     ),
     Panel(

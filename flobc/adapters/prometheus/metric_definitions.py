@@ -191,6 +191,11 @@ LEARNING = (
         "A trainer's part of the fall of the validators' loss in the last 50 blocks that this service has seen.",
         ("trainer",),
     ),
+    Metric(
+        "flobc_trainer_contribution_margin",
+        "How far the interval of that contribution reaches to each side. It is absent with one validator.",
+        ("trainer",),
+    ),
     Metric("flobc_backstops_total", "Blocks in which the backstop shortened or cancelled the step.", ("level",)),
     Metric(
         "flobc_notices",

@@ -12,7 +12,14 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from flobc.adapters.filesystem.directory_locks import lock_directory
-from flobc.analysis.contribution_statement import TITLES, describe_range, describe_statement, list_cells, read_statement
+from flobc.analysis.contribution_statement import (
+    TITLES,
+    describe_intervals,
+    describe_range,
+    describe_statement,
+    list_cells,
+    read_statement,
+)
 from flobc.chain.annotations import Annotations
 from flobc.chain.archive import BUCKET, ArchiveReport, archive_chain, open_object_store
 from flobc.chain.archived_chain import join_archive
@@ -260,6 +267,7 @@ def contribution(
     rows = [list_cells(entry, annotations.get_name(entry.trainer)) for entry in statement.contributions]
     heading = f"Chain {statement.chain.hex()}\n{describe_range(statement)}"
     hint = (
+        f"{describe_intervals(statement)} "
         "Contributions are parts of the fall of the validators' loss; `flobc docs contribution` explains their limits."
     )
     names = {key.hex(): name for key, name in annotations.names.items()}

@@ -286,6 +286,8 @@ class RunResult:
     def contribution(self) -> list[Row]:
         """The contribution statement of the whole run: one row per trainer, by rank (`flobc docs contribution`).
 
+        ``low`` and ``high`` bound each contribution. Trainers whose intervals overlap have the same ``rank``.
+
         Raises:
             UsageError: If the chain does not score updates jointly.
         """

@@ -6,14 +6,15 @@ import math
 from collections.abc import Callable
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from examples.numpy_task import task
 from flobc import RunResult, run
 from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels
-from flobc.analysis.contribution import ContributionTotals, estimate_block
-from flobc.analysis.contribution_statement import describe_range, read_statement
+from flobc.analysis.contribution import Account, Contribution, ContributionTotals, estimate_block
+from flobc.analysis.contribution_statement import describe_range, list_cells, read_statement
 from flobc.cli.main import main
 from flobc.errors import UsageError, VerificationError
 from flobc.protocol.blocks import EMPTY_BODY, Block, Reason
@@ -87,6 +88,83 @@ def test_a_liar_moves_no_value_beyond_those_of_honest_validators(result: RunResu
         assert min(honest_values) <= value <= max(honest_values)
 
 
+def rank_estimates(result: RunResult, *trainers: np.ndarray) -> list[Contribution]:
+    """Return the lines for these trainers, each given by its estimates of shape (validators,) for many blocks."""
+    totals = ContributionTotals(result.state.genesis)
+    totals.add((bytes([index]), Account(np.array(values, float), updates=99)) for index, values in enumerate(trainers))
+    return list(totals.rank())
+
+
+def test_trainers_whose_intervals_overlap_share_their_ranks(result: RunResult) -> None:
+    """The second interval overlaps the first and the third, so no line can be drawn among these three."""
+    lines = rank_estimates(result, [10, 10.2], [9, 10], [8.5, 8.7], [5, 5.2], [0, 0], [0, 0])
+    assert lines[0].interval[0] > lines[2].interval[1]
+    assert [list_cells(line, "")[0] for line in lines] == ["1-3", "1-3", "1-3", "4", "5-6", "5-6"]
+    assert list_cells(lines[3], "")[3] == "4.797 to 5.403"
+
+
+def test_a_wide_interval_ties_all_trainers_that_it_reaches(result: RunResult) -> None:
+    lines = rank_estimates(result, [3, 3.1], [2, 2.1], [-1, 1], [-9, -9.1])
+    assert [line.rank for line in lines] == [1, 1, 1, 4]
+
+
+@pytest.mark.parametrize("lie", [-1e30, 1, 2, 2.5, 4, 1e30])
+def test_a_liar_neither_closes_an_interval_nor_widens_it_beyond_the_honest_spread(
+    result: RunResult, lie: float
+) -> None:
+    (line,) = rank_estimates(result, [1, 2, 4, lie])
+    assert 1 < line.margin < 3.3
+
+
+@pytest.mark.parametrize("validators", [2, 3, 4, 7, 16])
+@pytest.mark.parametrize("blocks", [1, 12])
+def test_nine_of_ten_intervals_cover_the_mean_of_noisy_validators(
+    result: RunResult, validators: int, blocks: int
+) -> None:
+    """Each of five equal updates has the novelty 0.1, which validators measure with an error of 0.02."""
+    block = play_equal_round()
+    keys = tuple(bytes([index]) for index in range(validators))
+    (done,) = block.body.passes
+    usual = next(iter(done.measurements.values()))
+    rng = np.random.default_rng(0)
+
+    def draw_block() -> Block:
+        novelties = rng.normal(100_000, 20_000, (validators, 5)).astype(int).tolist()
+        own = {key: dataclasses.replace(usual, novelties=tuple(row)) for key, row in zip(keys, novelties, strict=True)}
+        body = dataclasses.replace(block.body, passes=(dataclasses.replace(done, measurements=own),))
+        return dataclasses.replace(block, header=dataclasses.replace(block.header, validators=keys), body=body)
+
+    lines = []
+    for _ in range(120 // blocks):
+        totals = ContributionTotals(result.state.genesis)
+        totals.add(account for _ in range(blocks) for account in estimate_block(draw_block()))
+        lines += totals.rank()
+
+    mean = np.mean([line.value for line in lines])
+    assert np.mean([abs(line.value - mean) <= line.margin for line in lines]) >= 0.9
+    assert np.median([line.margin for line in lines]) < 7 * np.std([line.value for line in lines])
+
+
+def test_validators_that_stand_in_for_silent_ones_do_not_close_an_interval(result: RunResult) -> None:
+    """Of two validators, one states no novelties, so both rows have the other's estimate."""
+    block = play_equal_round()
+    first, second, *others = block.header.validators
+    block = dataclasses.replace(block, header=dataclasses.replace(block.header, validators=(first, second)))
+    for validator in (second, *others):
+        block = change_losses(block, validator, lambda own: dataclasses.replace(own, novelties=()))
+
+    totals = ContributionTotals(result.state.genesis)
+    totals.add(estimate_block(block))
+    assert all(line.margin > line.value > 0 for line in totals.rank())
+
+
+def test_one_validator_gives_no_interval_and_no_order(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    rows = run(task=task, trainers=2, validators=1, rounds=2, workers=1, directory=tmp_path / "run").contribution
+    assert [(row["rank"], row["low"], row["high"]) for row in rows] == [(1, None, None)] * 2
+    assert main(["chain", "contribution", str(tmp_path / "run")]) == 0
+    assert "rests on one validator has no interval" in "".join(capsys.readouterr())
+
+
 def test_an_absent_validator_leaves_finite_values(result: RunResult) -> None:
     assert all(map(math.isfinite, sum_blocks(result, lambda _: None).values()))
 
@@ -150,11 +228,14 @@ def test_the_model_card_and_the_report_have_it(result: RunResult, tmp_path: Path
     best = result.contribution[0]
     name = result.names[bytes.fromhex(best["key"])]
     card = (tmp_path / "model" / "README.md").read_text()
-    assert f"| 1 | {name}, `{best['key']}` | {best['contribution']:.4g} |" in card
+    shared = sum(row["rank"] == 1 for row in result.contribution)
+    interval = f"{best['low']:.4g} to {best['high']:.4g}"
+    assert f"| 1-{shared} | {name}, `{best['key']}` | {best['contribution']:.4g} | {interval} |" in card
     assert "README.md" in json.loads((tmp_path / "model" / "flobc.json").read_text())["files"]
     assert main(["chain", "report", str(result.directory), "--out", str(tmp_path / "report")]) == 0
     page = (tmp_path / "report" / "report.html").read_text()
     assert 'aria-label="Contribution by trainer"' in page
+    assert interval in page
     stated = json.loads((tmp_path / "report" / "report.json").read_text())["statement"]["contributions"]
     assert stated[0].items() <= best.items()
 

@@ -424,6 +424,8 @@ def test_metrics_count_notices_stages_and_contributions(attacked: RunResult) -> 
     assert meter.values["flobc_trainer_contribution", attacked.names[bytes.fromhex(worst["key"])]] == pytest.approx(
         worst["contribution"]
     )
+    margin = meter.values["flobc_trainer_contribution_margin", attacked.names[bytes.fromhex(worst["key"])]]
+    assert margin == pytest.approx(worst["high"] - worst["contribution"])
     assert (
         meter.values["flobc_trainer_updates_total", attacked.names[bytes.fromhex(worst["key"])], "rejected"]
         == ROUNDS - worst["used"]

@@ -86,7 +86,9 @@ def test_commands_answer_as_the_release_did_and_change_no_file(stored, chain):
         (statement,) = ask(f"chain contribution {chain}")
         (expected,) = read_answer(stored, f"chain contribution {chain}")
         for row, expected_row in zip(statement["contributions"], expected["contributions"], strict=True):
-            assert row == pytest.approx(expected_row, abs=1e-12)
+            # A release ranked by the value alone. Now trainers that cannot be told apart share their best rank.
+            assert row["rank"] <= expected_row.pop("rank")
+            assert select(row, expected_row) == pytest.approx(expected_row, abs=1e-12)
         assert {row["key"] for row in statement["contributions"]} <= statement["names"].keys()
     assert list_contents(stored) == before
 
