@@ -27,11 +27,13 @@ from kafka.record.default_records import DefaultRecordBatchBuilder
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic
+from flobc.adapters.kafka.connection import BUNDLED_USER
 from flobc.chain.local_system_directory import load_plan
 from flobc.chain.machine_info import describe_machine
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main as flobc
 from flobc.errors import FlobcError
+from flobc.ops.generated_secrets import ensure_password
 from flobc.ports.topics import FRAME_BYTES, get_topic_names
 from flobc.protocol import messages
 from flobc.protocol.configuration import Plan, get_first_configuration
@@ -215,6 +217,19 @@ def build_batches(records: Iterable[bytes], bytes_per_s: int, duration_s: float)
     return batches
 
 
+def log_in(connection: socket.socket, password: str) -> None:
+    """Log in with SASL PLAIN. After a handshake of version 0, the credentials follow as a plain frame."""
+    handshake = struct.pack(">hhihh", 17, 0, 0, -1, len("PLAIN")) + b"PLAIN"  # a header as in ``produce``
+    for request in (handshake, f"\0{BUNDLED_USER}\0{password}".encode()):
+        _exchange(connection, request)
+
+
+def _exchange(connection: socket.socket, request: bytes) -> bytes:
+    connection.sendall(struct.pack(">i", len(request)) + request)
+    (size,) = struct.unpack(">i", connection.recv(4, socket.MSG_WAITALL))
+    return connection.recv(size, socket.MSG_WAITALL) if size else b""
+
+
 def produce(connection: socket.socket, topic: str, batch: bytes) -> None:
     """Append a batch to a topic's partition 0 with a Produce request of version 3, and wait for the answer."""
     name = struct.pack(">h", len(topic)) + topic.encode()
@@ -222,11 +237,7 @@ def produce(connection: socket.socket, topic: str, batch: bytes) -> None:
     options = struct.pack(">hhi", -1, 1, 10_000)  # no transaction, acks=1, and the timeout in ms
     partitions = struct.pack(">iii", 1, 0, len(batch)) + batch  # a list of one partition: its index and its records
     topics = struct.pack(">i", 1) + name + partitions  # a list of one topic
-    request = header + options + topics
-    connection.sendall(struct.pack(">i", len(request)) + request)
-
-    (size,) = struct.unpack(">i", connection.recv(4, socket.MSG_WAITALL))
-    answer = connection.recv(size, socket.MSG_WAITALL)
+    answer = _exchange(connection, header + options + topics)
 
     # The error code follows the name and four int32: the request's number, two lengths of lists, and the partition.
     (error,) = struct.unpack_from(">h", answer, len(name) + 4 * 4)
@@ -245,6 +256,7 @@ class System:
 
         host, _, port = self._plan.kafka.rpartition(":")
         self._connection = socket.create_connection((host, int(port)))
+        log_in(self._connection, ensure_password(root / "kafka"))
         threading.Thread(target=self._follow, daemon=True).start()
 
     def _follow(self) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from flobc.errors import FlobcError, UsageError
+from flobc.host.process_ids import read_pid, write_pid
 
 _POLL_S = 0.05
 _BUSY_SHARE = 0.05
@@ -24,9 +25,6 @@ _LAST_LINES_BYTES = 2000
 @dataclass(frozen=True)
 class DetachedProcess:
     """A process in its own session.
-
-    The system may later give the same id to another process. So the file with the id also holds the start time, which
-    tells the two processes apart.
 
     Attributes:
         name: What messages call the process.
@@ -41,11 +39,7 @@ class DetachedProcess:
     @property
     def pid(self) -> int | None:
         """The id of the running process, or None."""
-        try:
-            pid_text, start_time = self.pid_file.read_text().split()
-        except OSError, ValueError:
-            return None
-        return int(pid_text) if pid_text.isdigit() and _read_start_time(int(pid_text)) == start_time else None
+        return read_pid(self.pid_file)
 
     def start(self, command: Sequence[str], environment: Mapping[str, str] | None = None) -> int:
         """Start the process and return its id. ``environment`` is added to this process's variables.
@@ -91,7 +85,7 @@ class DetachedProcess:
         return self.log.open("ab")
 
     def _record(self, pid: int) -> int:
-        self.pid_file.write_text(f"{pid} {_read_start_time(pid)}")
+        write_pid(self.pid_file, pid)
         return pid
 
     def wait_until(self, is_ready: Callable[[], bool], timeout_s: float, *, while_busy: bool = False) -> None:
@@ -238,32 +232,3 @@ def require_free_port(name: str, host: str, port: int, timeout_s: float) -> None
                 "another port."
             )
         time.sleep(_POLL_S)
-
-
-def _read_start_time(pid: int) -> str:
-    """Return a process's start time as the kernel reports it; empty if it does not exist or has ended."""
-    # psutil's create_time changes whenever the system's clock is set, so it cannot identify a process later.
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except OSError:
-        return _read_start_time_portably(pid)
-
-    # These are the fields after the program's name, which is in parentheses. The state Z means a zombie.
-    state = fields[0]
-    num_threads = int(fields[17])
-    start_ticks = fields[19]
-    # The first thread may end before the others. Until all have ended, the process holds its ports.
-    has_ended = state == "Z" and num_threads <= 1
-    return "" if has_ended else start_ticks
-
-
-def _read_start_time_portably(pid: int) -> str:
-    """Return a process's start time from ``ps``, for systems without /proc; empty if the process does not exist."""
-    if Path("/proc/self/stat").exists():  # the system has /proc, so a missing entry means that the process is gone
-        return ""
-
-    # The text identifies a process, so it must not change with the time zone or the locale.
-    environment = {**os.environ, "TZ": "UTC0", "LC_ALL": "C"}
-    command = ["ps", "-o", "lstart=", "-p", str(pid)]
-    completed = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-    return completed.stdout.strip().replace(" ", "_")

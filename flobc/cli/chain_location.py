@@ -121,7 +121,7 @@ class ChainLocation:
         return f"{study_prefix}{self.release.deployed}"
 
     def read_tls(self) -> TlsSettings | None:
-        """Return the files for mutual TLS: those of the options, or else those that services find in the environment.
+        """Return the files for mutual TLS: those of the options, or of the environment, or a release's generated ones.
 
         Raises:
             UsageError: If one of the three files is missing, or if the chain is not at ledgers.
@@ -133,10 +133,18 @@ class ChainLocation:
         release = self.release.deployed
         if "FLOBC_GRPC_CA" not in release.ledgers.environment:  # the release does not use TLS
             return None
+        tls = tls or self._generated_tls
         if tls is None:
             raise UsageError(f"The {release} uses mutual TLS; give --tls-ca, --tls-certificate and --tls-key.")
         # The connection goes to a forwarded local port, but the certificate names the ledgers' host in the cluster.
         return replace(tls, proxy=None, server_name=release.get_host(release.ledgers))
+
+    @cached_property
+    def _generated_tls(self) -> TlsSettings | None:
+        """The files that the chart has generated for the release, until the command ends, or None."""
+        from flobc.ops.release_secrets import copying_certificate  # noqa: PLC0415
+
+        return click.get_current_context().with_resource(copying_certificate(self.release.deployed))
 
     def _read_tls_files(self) -> TlsSettings | None:
         """Return the TLS settings from the ``--tls-...`` options or else the environment, or None if there are none."""

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from flobc.adapters.filesystem.directory_locks import find_holder, list_contents, lock_directory
+from flobc.adapters.filesystem.key_files import generate_password
 from flobc.analysis.convergence import describe_convergence
 from flobc.analysis.directory_commands import find_commands
 from flobc.analysis.idle_updates import describe_idle_updates
@@ -597,7 +598,7 @@ def open_run_pages(web: bool, web_port: int | None, console: Console) -> Iterato
     require_extras("explorer")
     from flobc.explorer.background_process import BackgroundExplorer  # noqa: PLC0415 - loads the whole library
 
-    explorer = BackgroundExplorer(DEFAULT_PORT if web_port is None else web_port)
+    explorer = BackgroundExplorer(DEFAULT_PORT if web_port is None else web_port, generate_password())
     try:
         yield explorer
         if is_attended():

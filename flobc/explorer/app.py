@@ -20,6 +20,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from flobc.errors import FlobcError, TransientError, VerificationError
 from flobc.explorer.live_indexer import encode_event
+from flobc.explorer.login import Site, require_login
 from flobc.explorer.request_handlers import Pages, is_own_page
 from flobc.explorer.state import Explorer
 from flobc.explorer.svg_charts import HERE
@@ -135,9 +136,6 @@ OTHER = "other"
 """Label for unknown paths; arbitrary paths as labels would create unlimited time series."""
 STREAM = b"text/event-stream"
 
-Site = Callable[..., Awaitable[None]]
-
-
 POLL_S = 0.25
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
@@ -156,8 +154,8 @@ LOCAL_HOSTS = ("127.0.0.1", "localhost")
 _ENCODED_HEADERS = [(name.encode(), value.encode()) for name, value in HEADERS.items()]
 
 
-def build_site(explorer: Explorer, host: str) -> Site:
-    """Return the ASGI application of an explorer on ``host``; the caller starts and closes the explorer."""
+def build_site(explorer: Explorer, host: str, password: str | None) -> Site:
+    """Return the ASGI application of an explorer, as for ``wrap``. The caller starts and closes the explorer."""
     pages = Pages(explorer)
     training = TrainingPages(explorer)
     live = _LiveHandlers(explorer)
@@ -200,10 +198,10 @@ def build_site(explorer: Explorer, host: str) -> Site:
     error_page = _build_error_page(explorer)
     handlers: Any = {HTTPException: error_page, FlobcError: error_page}
     site = Starlette(routes=routes, lifespan=lifespan, exception_handlers=handlers)
-    return wrap(site, routes, explorer.meter, host)
+    return wrap(site, routes, explorer.meter, host, password)
 
 
-def wrap(site: Site, routes: Sequence[Route | Mount], meter: Meter, host: str) -> Site:
+def wrap(site: Site, routes: Sequence[Route | Mount], meter: Meter, host: str, password: str | None) -> Site:
     """Return the application with security headers on every answer, including streams and errors.
 
     Args:
@@ -212,7 +210,10 @@ def wrap(site: Site, routes: Sequence[Route | Mount], meter: Meter, host: str) -
         meter: Counts and times each answer.
         host: The host on which it is served. If that is local, requests for other names are refused, because any web
             site can point its own name at this machine (DNS rebinding).
+        password: What viewers need, or None for public pages.
     """
+    if password is not None:
+        site = require_login(site, password)
     if host in LOCAL_HOSTS:
         site = TrustedHostMiddleware(site, LOCAL_HOSTS)
     paths_by_endpoint = {route.app if isinstance(route, Mount) else route.endpoint: route.path for route in routes}

@@ -9,6 +9,7 @@ from pathlib import Path
 from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import is_run_directory
+from flobc.explorer.login import build_link
 from flobc.explorer.server import WebServer, describe_listener, open_listener
 from flobc.explorer.state import Explorer
 from flobc.host.process_pool import Process, start_process
@@ -24,19 +25,23 @@ STOP_S = 10.0
 class BackgroundExplorer:
     """Serves a run's directory as web pages on this machine, until ``stop`` or the end of this process.
 
+    Attributes:
+        address: The link to the first page, with the password.
+
     Raises:
         UsageError: If the port is not available.
     """
 
-    def __init__(self, port: int) -> None:
+    def __init__(self, port: int, password: str) -> None:
+        self._password = password
         self._listener = open_listener(f"{HOST}:{port}")
-        self.address = describe_listener(self._listener, HOST)
+        self.address = build_link(describe_listener(self._listener, HOST), password)
         self._process: Process | None = None
         self._child_end, self._parent_end = socket.socketpair()
 
     def start(self, root: Path) -> None:
         """Serve the run in ``root`` as soon as it exists."""
-        self._process = start_process(_serve, root, self._listener, self._child_end)
+        self._process = start_process(_serve, root, self._password, self._listener, self._child_end)
         self._listener.close()
         self._child_end.close()
 
@@ -58,7 +63,7 @@ class BackgroundExplorer:
                 self._process.join()
 
 
-def _serve(root: Path, listener: socket.socket, child_end: socket.socket) -> None:
+def _serve(root: Path, password: str, listener: socket.socket, child_end: socket.socket) -> None:
     """Run the explorer until the run's process ends or closes its end of the socket pair."""
     for signal_number in (signal.SIGTERM, signal.SIGHUP):
         # Signals to the process group reach this process too, but only the run's process decides when to stop.
@@ -73,7 +78,7 @@ def _serve(root: Path, listener: socket.socket, child_end: socket.socket) -> Non
 
     reader = open_chain(root)
     load_own_rules(reader.genesis.params)  # this process belongs to the run
-    server = WebServer(Explorer(reader, is_trusted=True, annotations=find_annotations(root)))
+    server = WebServer(Explorer(reader, is_trusted=True, annotations=find_annotations(root)), password=password)
     server.start_on(listener, HOST)
     try:
         parent_ended.wait()

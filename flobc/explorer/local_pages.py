@@ -14,7 +14,8 @@ from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
 from flobc.errors import FlobcError, NotFoundError, UsageError
-from flobc.explorer.app import LOCAL_HOSTS, Site, wrap
+from flobc.explorer.app import LOCAL_HOSTS, wrap
+from flobc.explorer.login import Site
 from flobc.explorer.server import STOP_S, build_config, describe_listener, open_listener
 from flobc.explorer.svg_charts import HERE, build_environment
 from flobc.ports.telemetry import SILENCE
@@ -40,22 +41,23 @@ Resolver = Callable[[str], Page | bytes]
 
 
 @contextmanager
-def serving_locally(resolve: Resolver, host: str, port: int) -> Iterator[str]:
+def serving_locally(resolve: Resolver, host: str, port: int, password: str | None = None) -> Iterator[str]:
     """Context manager: serve pages, and yield their URL.
 
     Args:
         resolve: Returns the content at a path. It is called from several threads.
-        host: A name of this machine. No other is allowed, because the pages have no login.
+        host: A name of this machine. No other is allowed, because the connection is not encrypted.
         port: The port, or 0 for any free one.
+        password: What viewers need, or None for public pages.
 
     Raises:
         UsageError: If the address is not local, or not free.
     """
     if host not in LOCAL_HOSTS:
-        raise UsageError("These pages have no login, so they stay on this machine; leave --host out, and use ssh -L.")
+        raise UsageError("These pages have no HTTPS, so they stay on this machine; leave --host out, and use ssh -L.")
 
     with open_listener(f"{host}:{port}") as listener:
-        server = uvicorn.Server(build_config(_build_site(resolve, host)))
+        server = uvicorn.Server(build_config(_build_site(resolve, host, password)))
         thread = threading.Thread(target=server.run, args=([listener],), name="flobc-web", daemon=True)
         thread.start()
         try:
@@ -65,7 +67,7 @@ def serving_locally(resolve: Resolver, host: str, port: int) -> Iterator[str]:
             thread.join(2 * STOP_S)
 
 
-def _build_site(resolve: Resolver, host: str) -> Site:
+def _build_site(resolve: Resolver, host: str, password: str | None) -> Site:
     """Return the ASGI application that answers each path with the content of ``resolve``, or with an error page."""
     templates = build_environment()
     # Make control characters visible in plain strings only. Markup, a subclass of str, must keep its line breaks.
@@ -90,4 +92,4 @@ def _build_site(resolve: Resolver, host: str) -> Site:
         Mount("/static", StaticFiles(directory=HERE / "static")),
         Route("/{path:path}", answer),
     ]
-    return wrap(Starlette(routes=routes), routes, SILENCE, host)
+    return wrap(Starlette(routes=routes), routes, SILENCE, host, password)

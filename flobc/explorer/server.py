@@ -11,7 +11,8 @@ import uvicorn
 from anyio import to_thread
 
 from flobc.errors import UsageError
-from flobc.explorer.app import Site, TimeoutH11Protocol, build_site, get_max_connections
+from flobc.explorer.app import TimeoutH11Protocol, build_site, get_max_connections
+from flobc.explorer.login import Site
 from flobc.explorer.state import Explorer
 from flobc.host.listeners import listen
 
@@ -72,9 +73,10 @@ def build_config(site: Site, files: tuple[Path, Path] | None = None) -> uvicorn.
 
 
 class WebServer:
-    """Serves one explorer on its own thread until it is stopped."""
+    """Serves one explorer on its own thread until it is stopped. Viewers need the ``password``, if there is one."""
 
-    def __init__(self, explorer: Explorer, files: tuple[Path, Path] | None = None) -> None:
+    def __init__(self, explorer: Explorer, files: tuple[Path, Path] | None = None, password: str | None = None) -> None:
+        self._password = password
         self._explorer = explorer
         self._files = files
         self._server: uvicorn.Server | None = None
@@ -91,7 +93,7 @@ class WebServer:
     def start_on(self, listener: socket.socket, host: str) -> str:
         """Like ``start``, but use a socket that already listens. ``host`` is the host name for the URL."""
         try:
-            config = build_config(build_site(self._explorer, host), self._files)
+            config = build_config(build_site(self._explorer, host, self._password), self._files)
             config.load()
         except (OSError, ValueError) as error:
             listener.close()

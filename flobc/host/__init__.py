@@ -1,1 +1,1 @@
-"""This machine's limits, memory, cache folder and worker processes. It knows nothing about learning or chains."""
+"""This machine's limits, memory, cache folder, servers and processes. It knows nothing about learning or chains."""

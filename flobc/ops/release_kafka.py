@@ -5,6 +5,7 @@ from contextlib import contextmanager
 
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.kubernetes.release import KAFKA_PORT, Release
+from flobc.ops.release_secrets import read_kafka_password
 from flobc.ports.http_proxy import HttpProxy
 
 
@@ -23,4 +24,5 @@ def reaching_kafka(release: Release, client_id: str) -> Iterator[KafkaSettings |
     prefixes = [workload.environment.get("FLOBC_KAFKA_TOPIC_PREFIX", "") for workload in release.list_workloads()]
     prefix = max(prefixes, default="")  # workloads that do not use Kafka have none
     with release.forward_kafka() as proxy:
-        yield KafkaSettings(",".join(brokers), client_id, proxy=HttpProxy(proxy.address), topic_prefix=prefix)
+        settings = KafkaSettings(",".join(brokers), client_id, proxy=HttpProxy(proxy.address), topic_prefix=prefix)
+        yield settings.with_bundled_login(read_kafka_password(release))

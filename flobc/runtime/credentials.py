@@ -84,7 +84,7 @@ class KafkaAccess(ProxyAccess):
         Raises:
             UsageError: If its file is unreadable or empty, or the variable is set too.
         """
-        return _read_secret("KAFKA_PASSWORD", self.kafka_password, self.kafka_password_file)
+        return read_secret("KAFKA_PASSWORD", self.kafka_password, self.kafka_password_file)
 
     def build_kafka(self, client_id: str) -> KafkaSettings:
         """Return the connection settings for Kafka. ``client_id`` names this client in the broker's logs.
@@ -140,7 +140,7 @@ class RedisAccess(BaseModel):
         Raises:
             UsageError: If its file is unreadable or empty, or the variable is set too.
         """
-        return _read_secret("REDIS_PASSWORD", self.redis_password, self.redis_password_file)
+        return read_secret("REDIS_PASSWORD", self.redis_password, self.redis_password_file)
 
     def build_redis(self, prefix: str) -> RedisSettings:
         """Return the connection settings for Redis, with ``prefix`` before every key.
@@ -153,7 +153,7 @@ class RedisAccess(BaseModel):
             tls_ca=self.redis_ca,
             tls_certificate=self.redis_certificate,
             tls_key=self.redis_key,
-            sentinel_password=_read_secret("REDIS_SENTINEL_PASSWORD", None, self.redis_sentinel_password_file),
+            sentinel_password=read_secret("REDIS_SENTINEL_PASSWORD", None, self.redis_sentinel_password_file),
         )
 
         password = self.read_redis_password()
@@ -311,7 +311,7 @@ def _require_together(settings: BaseModel, *names: str) -> None:
         )
 
 
-def _read_secret(name: str, secret: SecretStr | None, path: Path | None) -> str | None:
+def read_secret(name: str, secret: SecretStr | None, path: Path | None) -> str | None:
     """Return a secret from its variable or its file, without the final line break."""
     if path is None:
         return None if secret is None else secret.get_secret_value()

@@ -16,6 +16,7 @@ from pydantic.fields import FieldInfo
 
 from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.adapters.prometheus import Metrics
+from flobc.adapters.prometheus.metric_definitions import PHASE_FILE
 from flobc.chain.machine_info import describe_machine
 from flobc.errors import FlobcError, LogLostError, UsageError, VersionError, describe_origin, find_own_code
 from flobc.extras import explaining_missing_extras
@@ -160,7 +161,8 @@ def get_exit_code(error: FlobcError) -> int:
 
 
 def _serve_metrics(metrics: Metrics, settings: ProgramSettings) -> None:
-    address = metrics.serve(settings.metrics)
+    phase_file = settings.data / PHASE_FILE if isinstance(settings, ServiceSettings) else None
+    address = metrics.serve(settings.metrics, phase_file)
     if isinstance(settings, ServiceSettings):
         metrics.set("flobc_restarts", record_start(settings.data, address))
     logger.info("serving metrics on %s", address)

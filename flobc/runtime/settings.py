@@ -17,7 +17,7 @@ from flobc.config.process_names import INDEX, name_by_number, name_nodes
 from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import UsageError
 from flobc.learning.frameworks.pytorch.device import DEVICE_PATTERN
-from flobc.runtime.credentials import File, GrpcAccess, KafkaAccess, RedisAccess, validate_access
+from flobc.runtime.credentials import File, GrpcAccess, KafkaAccess, RedisAccess, read_secret, validate_access
 from flobc.text.did_you_mean import suggest
 
 FILE_OPTION = "--settings"
@@ -258,6 +258,15 @@ class ExplorerSettings(ProgramSettings):
     rounds: int = Field(default=0, description="height at which training ends, to show it; 0: it has no end", ge=0)
     web_certificate: File = Field(default=None, description="PEM file of the certificate for HTTPS; default: HTTP")
     web_key: File = Field(default=None, description="PEM file of that certificate's key")
+    web_password_file: File = Field(default=None, description="file with the viewers' password; default: public pages")
+
+    def read_web_password(self) -> str | None:
+        """Return the password that viewers need, or None.
+
+        Raises:
+            UsageError: If its file is unreadable or empty.
+        """
+        return read_secret("WEB_PASSWORD", None, self.web_password_file)
 
     def get_certificate_and_key(self) -> tuple[Path, Path] | None:
         """Return certificate and key for HTTPS, or None for HTTP.

@@ -169,12 +169,21 @@ def create_certificate(tls_key: str, name: str, address: str, now: datetime) -> 
     """
     validate_names(name)
     _validate_address(name, address)
+    host = address.rpartition(":")[0].strip("[]")
+    hosts = [_OWN_MACHINE] if host in ("", _OWN_MACHINE) else [host, _OWN_MACHINE]
+    return sign_own_certificate(tls_key, name, hosts, now, CERTIFICATE_LIFETIME)
+
+
+def sign_own_certificate(tls_key: str, name: str, hosts: Iterable[str], now: datetime, lifetime: timedelta) -> str:
+    """Return a self-signed certificate with the subject ``name`` for these host names or IP addresses, as PEM.
+
+    Raises:
+        DataError: The key is not on an elliptic curve.
+    """
     key = load_pem_private_key(tls_key.encode(), password=None)
     if not isinstance(key, ec.EllipticCurvePrivateKey):
         raise DataError("the site's key for TLS is not on an elliptic curve")
 
-    host = address.rpartition(":")[0].strip("[]")
-    hosts = [_OWN_MACHINE] if host in ("", _OWN_MACHINE) else [host, _OWN_MACHINE]
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
 
     builder = (
@@ -184,7 +193,7 @@ def create_certificate(tls_key: str, name: str, address: str, now: datetime) -> 
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - timedelta(days=1))  # the clocks of other sites may be behind
-        .not_valid_after(now + CERTIFICATE_LIFETIME)
+        .not_valid_after(now + lifetime)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.SubjectAlternativeName(map(_name_host, hosts)), critical=False)
     )

@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 import time
+import urllib.parse
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -27,7 +28,7 @@ TASK = "tests.support.paced_task:task"
 ROUNDS, MORE = 2_000, 2
 OPTIONS = ["--task", TASK, "--trainers", "3", "--rounds", str(ROUNDS), "--seed", "4"]
 PAGES = ["--web", "--web-port", "0"]
-ADDRESS = re.compile(r"http://[\d.]+:\d+")
+ADDRESS = re.compile(r"http://[\d.]+:\d+/\?token=\w+")
 PATIENCE_S = 120.0
 
 
@@ -39,7 +40,7 @@ def _home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def read_block(address: str, minimum: int = 1) -> int:
     """Wait on the overview's live stream until it shows a block, and return the newest one's height."""
-    with urllib.request.urlopen(f"{address}/events", timeout=PATIENCE_S) as stream:
+    with urllib.request.urlopen(address.replace("/?", "/events?"), timeout=PATIENCE_S) as stream:
         for line in stream:
             if line.startswith(b"data: ") and (height := json.loads(line[6:])["height"]) >= minimum:
                 return int(height)
@@ -47,7 +48,7 @@ def read_block(address: str, minimum: int = 1) -> int:
 
 
 def is_served(address: str) -> bool:
-    host, _, port = address.removeprefix("http://").partition(":")
+    host, _, port = urllib.parse.urlsplit(address).netloc.partition(":")
     return is_port_open(host, int(port))
 
 
@@ -98,7 +99,7 @@ def test_pages_are_live_and_the_chain_is_the_same(tmp_path: Path) -> None:
     with at_a_terminal(["run", "--dir", str(root), "--rounds", rounds, "--json", *PAGES]) as (process, terminal):
         address = ADDRESS.findall(read_until(terminal, "until Ctrl-C."))[-1]
         read_block(address, seen)
-        with urllib.request.urlopen(f"{address}/blocks/{seen}", timeout=PATIENCE_S) as page:
+        with urllib.request.urlopen(address.replace("/?", f"/blocks/{seen}?"), timeout=PATIENCE_S) as page:
             assert b"BROKEN" not in page.read()
         assert process.poll() is None
         process.send_signal(signal.SIGINT)

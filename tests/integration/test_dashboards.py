@@ -16,9 +16,9 @@ import pytest
 from flobc.chain.run_directory import load_genesis
 from flobc.node.payload_transfer import build_records
 from flobc.ops.load_test.local_scaler import LocalScaler, scale
-from flobc.ops.load_test.node_metrics import announcing
+from flobc.ops.load_test.phases import announcing, write_local_phase
 from flobc.ops.load_test.plan import LoadStep
-from flobc.ops.load_test.targets import open_local_metrics
+from flobc.ops.local.system_secrets import ensure_explorer_password
 from flobc.ports.stores import Payload
 from flobc.ports.topics import Topic
 from flobc.protocol.consensus.voting import count_payload_chunks
@@ -138,8 +138,9 @@ def browsing(system: WholeSystem) -> Iterator[Callable[[], None]]:
     """Watch the chain live and verify it. Yield a function that loads pages, because quantiles need new requests."""
     # The explorer may close an idle connection just when the next request is sent, so none is used again.
     limits = httpx.Limits(max_keepalive_connections=0)
+    login = ("viewer", ensure_explorer_password(system.root))
     url = f"https://{system.plan.explorer}"
-    with httpx.Client(base_url=url, timeout=PATIENCE_S, verify=False, limits=limits) as viewer:
+    with httpx.Client(base_url=url, auth=login, timeout=PATIENCE_S, verify=False, limits=limits) as viewer:
 
         def turn_pages() -> None:
             for path in ("/", "/blocks/1", "/static/explorer.css", "/no/such/page"):
@@ -224,7 +225,7 @@ def test_a_load_test_s_phases_are_annotations(system: WholeSystem, prometheus: P
         ]
 
     step = LoadStep(trainers=3, validators=4)
-    with announcing(partial(open_local_metrics, system.root), print) as announce:
+    with announcing(partial(write_local_phase, system.root), print) as announce:
         announce(step, "warm-up")
         system.wait_until("the warm-up", lambda: is_shown(("Load test: other phases", "3:4", "warm-up")))
         announce(step, "measure")

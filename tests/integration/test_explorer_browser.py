@@ -48,7 +48,7 @@ def browser() -> Iterator[Browser]:
 
 @pytest.fixture
 def page(system: WholeSystem, browser: Browser) -> Iterator[Page]:
-    with open_page(browser, f"http://{system.plan.explorer}") as (actual, _):
+    with open_page(browser, system.explorer_link) as (actual, _):
         yield actual
 
 
@@ -83,7 +83,7 @@ def list_paths(system: WholeSystem) -> list[str]:
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 def test_each_page_is_accessible(system: WholeSystem, browser: Browser, scheme: str) -> None:
     """On a desk and on a phone of 360 px, without serious findings of axe and without a script's error."""
-    with open_page(browser, f"http://{system.plan.explorer}") as (page, complaints):
+    with open_page(browser, system.explorer_link) as (page, complaints):
         page.emulate_media(color_scheme="dark" if scheme == "dark" else "light")
         for path in list_paths(system):
             page.set_viewport_size(PHONE if scheme == "dark" else DESK)

@@ -170,6 +170,7 @@ def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation, ot
 
     explorer = sites.wait_for("south", "probe", lambda view: view.progress.explorer).progress.explorer
     wait_until(lambda: is_serving(explorer), "The explorer's answer outside its sandbox")
+    assert not is_serving(explorer.partition("/?token=")[0])
 
     card = json.loads((folder / "south" / "south.card").read_text())
     with socket.create_connection(("127.0.0.1", port + 2)) as connection:

@@ -8,9 +8,10 @@ from contextlib import suppress
 
 import httpx
 import numpy as np
+import psutil
 import pytest
 
-from flobc.adapters.filesystem.key_files import load_key_file
+from flobc.adapters.filesystem.key_files import is_private, load_key_file
 from flobc.adapters.redis.client import RedisClient
 from flobc.chain.local_system_directory import open_secrets
 from flobc.chain.readers import ChainReader, open_chain
@@ -18,11 +19,13 @@ from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.main import main
 from flobc.learning.tasks import get_task
 from flobc.node.payload_encryption import PayloadReader
+from flobc.ops.load_test.local_scaler import find_metrics
 from flobc.ports.stores import Payload
 from flobc.preparation.data_shards import build_shards
 from flobc.research.experiments.privacy_attacks.base import flatten
 from tests.support.system import WholeSystem, whole_system
 from tests.support.topics import read_whole
+from tests.support.without_secret import list_open
 
 pytestmark = pytest.mark.slow
 
@@ -77,11 +80,12 @@ def read_redis(client: RedisClient) -> bytes:
     )
 
 
-def read_explorer(address: str) -> dict[str, bytes]:
+def read_explorer(link: str) -> dict[str, bytes]:
     """Every page and file to which the explorer links, from its first page on."""
     answers: dict[str, bytes] = {}
     waiting = deque(["/"])
-    with httpx.Client(base_url=f"http://{address}", timeout=60) as client:
+    with httpx.Client(base_url=link.partition("/?")[0], timeout=60) as client:
+        client.get(link).raise_for_status()  # its cookie serves for all other pages
         while waiting and len(answers) < MAX_PAGES:
             path = waiting.popleft().replace("&amp;", "&")
             if path in answers or path.startswith("/events"):  # these never end
@@ -95,7 +99,7 @@ def read_explorer(address: str) -> dict[str, bytes]:
 
 def collect(system: WholeSystem) -> dict[str, bytes]:
     """What strangers can get, by where they get it."""
-    actual = {f"explorer {path}": content for path, content in read_explorer(system.plan.explorer).items()}
+    actual = {f"explorer {path}": content for path, content in read_explorer(system.explorer_link).items()}
     with system.open_topics() as topics:
         for name, topic in zip(("log", "updates"), topics, strict=True):
             entries = read_whole(topic)
@@ -185,3 +189,29 @@ def test_the_search_finds_the_secrets_that_a_validator_passes_on(system: WholeSy
         assert main(arguments) == 0
         secrets = list_secrets(system)["secrets of updates"]
     assert find(secrets, {"export": export.read_bytes()}) == {"export"}
+
+
+def test_other_users_of_the_machine_get_nothing(system: WholeSystem) -> None:
+    plan = system.plan
+    properties = (system.root / "kafka" / "server.properties").read_text()
+    addresses = {
+        "read-kafka": plan.kafka,
+        "controller": re.findall(r"CONTROLLER://(\S+)", properties)[0],
+        "read-redis": plan.redis,
+        "write-redis": plan.redis,
+        "ledger": plan.ledgers[0],
+        "validator": plan.validators[0],
+        "explorer": plan.explorer,
+        "phase": str(find_metrics(system.root, "validator", 0)),
+    }
+    assert list_open(addresses) == []
+
+    secret_files = [*system.root.rglob("password"), system.root / "tls" / "tls.key"]
+    secrets = {path.read_bytes() for path in secret_files}
+    assert len(secrets) == 4
+    commands = " ".join(word for pid in system.list_processes().values() for word in psutil.Process(pid).cmdline())
+    assert not any(secret in commands.encode() for secret in secrets)
+    for path in (*system.root.glob("*/*"), *system.root.glob("nodes/*/*")):
+        if path.is_file() and any(secret in path.read_bytes() for secret in secrets):
+            assert is_private(path), path
+    assert all(is_private(system.root / name) for name in ("kafka", "redis", "nodes", "initial", "best"))

@@ -5,6 +5,7 @@ Each test leaves the system running. What a fault costs is printed (``pytest -s 
 
 import json
 import shlex
+import shutil
 import time
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -20,8 +21,10 @@ from flobc.adapters.redis.stores import build_stores, get_prefix
 from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.errors import TransientError
+from flobc.ops.local.redis import start_redis
 from flobc.protocol.consensus.state_machine import fold_log
 from tests.support.system import TASK, TRAINERS, WholeSystem, running, whole_system
+from tests.support.without_secret import list_open
 
 MOVING_BLOCKS = 3
 """This many more blocks show that the chain has not merely finished what was under way."""
@@ -91,8 +94,16 @@ def test_a_system_is_ready_when_up_returns_and_continues_where_down_left_it(
         stored = StoredKeys(system.root / "redis", get_prefix(stopped.genesis))
         logged_height = max(step.after.height for step in fold_log(stopped.begin(), stopped.records()))
         assert build_stores(stored, stopped.genesis).blocks.height == logged_height  # later releases replay no log
+
+    # The directory is now one from before passwords, whose Redis still runs.
+    shutil.rmtree(system.root / "tls")
+    for name in ("kafka", "redis"):
+        (system.root / name / "password").unlink()
+    redis = start_redis(system.root / "redis", int(system.plan.redis.rpartition(":")[2])).address
+    assert list_open({"read-redis": redis}) == ["read-redis"]
     start_s = time.monotonic()
     system.up()
+    assert list_open({"read-redis": redis, "read-kafka": system.plan.kafka, "ledger": system.plan.ledgers[0]}) == []
     assert system.read_height() >= height + MOVING_BLOCKS
     system.wait_for_blocks(MOVING_BLOCKS)
     system.report_recovery("down and up", time.monotonic() - start_s)

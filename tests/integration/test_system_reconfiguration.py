@@ -220,7 +220,7 @@ def test_the_browser_verifies_blocks_across_changes(system: WholeSystem) -> None
     head = read_blocks(system)[-1].header
     scale_validators(system, VALIDATORS)
 
-    with open_browser() as browser, open_page(browser, f"http://{system.plan.explorer}") as (page, complaints):
+    with open_browser() as browser, open_page(browser, system.explorer_link) as (page, complaints):
         for height in (head.configured_at, head.height):
             page.goto(f"/blocks/{height}")
             expect(page.locator("#checks.good")).to_contain_text("Verified in your browser", timeout=60_000)

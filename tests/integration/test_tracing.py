@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from kafka import KafkaProducer
 
+from flobc.adapters.kafka.connection import KafkaSettings, open_client
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis
 from flobc.ports.topics import get_topic_names
@@ -71,7 +72,7 @@ def test_headers_of_every_size_change_nothing(system: WholeSystem) -> None:
         good = [entry for entry in read_whole(log) if entry.value[0] in (1, 3, 4)][:COPIES]
     assert any(entry.traces for entry in good), "validators say where their records belong"
 
-    producer = KafkaProducer(bootstrap_servers=system.plan.kafka, max_request_size=2_000_000)
+    producer = open_client(KafkaProducer, KafkaSettings(system.plan.kafka), max_request_size=2_000_000)
     for topic in get_topic_names(load_genesis(system.root)):
         for size in SIZES:
             for header in (b"\xff" * size, (TRACE.encode() * (1 + size // 55))[:size]):

@@ -37,8 +37,11 @@ def open_browser() -> Iterator[Browser]:
 
 @contextmanager
 def open_page(browser: Browser, address: str) -> Iterator[tuple[Page, list[str]]]:
-    """Yield a page whose paths are relative to ``address``, and the errors in its console."""
-    context = browser.new_context(base_url=address, viewport=DESK, accept_downloads=True)
+    """Yield a page whose paths are relative to ``address``, and the errors in its console. A link logs it in."""
+    base_url, has_token, _ = address.partition("/?token=")
+    context = browser.new_context(base_url=base_url, viewport=DESK, accept_downloads=True)
+    if has_token:
+        assert context.request.get(address).ok  # its cookies are the browser's
     page = context.new_page()
     complaints: list[str] = []
     page.on("pageerror", lambda error: complaints.append(str(error)))

@@ -169,10 +169,11 @@ def _build_listeners(proxies: Mapping[str, Proxy]) -> dict[str, str]:
     """One more listener for each member with a detour. It advertises the proxy, so its clients stay on the detour."""
     names = {f"DETOUR{number}": proxies[name] for number, name in enumerate(KAFKA_DETOURS)}
     usual = "PLAINTEXT://{host}:{port}", "CONTROLLER://{host}:{controller_port}"
+    logins = ("PLAINTEXT:SASL_PLAINTEXT", "CONTROLLER:SASL_PLAINTEXT")  # the proxies read requests, and know no login
     return {
         "listeners": ",".join((*usual, *(f"{name}://{proxy.target}" for name, proxy in names.items()))),
         "advertised.listeners": ",".join((*usual, *(f"{name}://{proxy.address}" for name, proxy in names.items()))),
-        "listener.security.protocol.map": ",".join(f"{name}:PLAINTEXT" for name in ("PLAINTEXT", "CONTROLLER", *names)),
+        "listener.security.protocol.map": ",".join((*logins, *(f"{name}:PLAINTEXT" for name in names))),
     }
 
 
@@ -192,6 +193,7 @@ def _detour(
         proxies[name].target = plan.redis
         environment["FLOBC_REDIS"] = proxies[name].address
     elif name in proxies:
+        environment = {key: value for key, value in environment.items() if not key.startswith("FLOBC_KAFKA_")}
         environment["FLOBC_KAFKA"] = proxies[name].address
     return environment
 

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 from kafka import KafkaProducer  # type: ignore[import-untyped]
 
-from flobc.adapters.kafka import KafkaTopic
-from flobc.adapters.kafka.connection import MAX_RECORD_BYTES, RECORD_OVERHEAD_BYTES
+from flobc.adapters.kafka import KafkaSettings, KafkaTopic
+from flobc.adapters.kafka.connection import MAX_RECORD_BYTES, RECORD_OVERHEAD_BYTES, open_client
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import UpdateChunk, UpdateHeader, encode_record, sign
 from tests.support.topics import keep_trying
@@ -23,8 +23,8 @@ _TYPES = (1, 2, 3, 4, 5, 6, 16, 17)
 
 def inject(address: str, topic: str, values: Iterable[bytes | None], key: bytes = _KEY) -> int:
     """Append values as they are, as our own client would not; how many. All are acknowledged."""
-    producer = KafkaProducer(
-        bootstrap_servers=[address], acks="all", batch_size=LARGEST_BYTES, max_request_size=2 * LARGEST_BYTES
+    producer = open_client(
+        KafkaProducer, KafkaSettings(address), acks="all", batch_size=LARGEST_BYTES, max_request_size=2 * LARGEST_BYTES
     )
     try:
         sent = [producer.send(topic, value=value, key=key) for value in values]

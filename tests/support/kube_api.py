@@ -47,6 +47,7 @@ class KubeApi:
     autoscalers: Objects = field(default_factory=dict)
     pods: Objects = field(default_factory=dict)
     config_maps: Objects = field(default_factory=dict)
+    secrets: Objects = field(default_factory=dict)
     claims: Objects = field(default_factory=dict)
     calls: list[str] = field(default_factory=list)
     summary: dict[str, Any] = field(default_factory=dict)
@@ -158,7 +159,8 @@ class KubeApi:
             return 200, self.summary
 
         kind, _, name = path.removeprefix(f"{CORE}/").partition("/")
-        found = {"configmaps": self.config_maps, "persistentvolumeclaims": self.claims}.get(kind, {}).get(name)
+        stored = {"configmaps": self.config_maps, "secrets": self.secrets, "persistentvolumeclaims": self.claims}
+        found = stored.get(kind, {}).get(name)
         return MISSING if found is None else (200, found)
 
     def create_pod(self, pod: dict[str, Any]) -> tuple[int, Any]:

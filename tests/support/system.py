@@ -25,8 +25,10 @@ from flobc.chain.run_directory import load_genesis
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.cli.main import main
 from flobc.errors import TransientError
+from flobc.explorer.login import build_link
 from flobc.ops.local import system as local_system
 from flobc.ops.local.kafka import find_runner
+from flobc.ops.local.system_secrets import ensure_explorer_password
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.consensus.state import ChainState, build_identity_key, build_round_view, is_decided
@@ -99,6 +101,11 @@ class WholeSystem:
     def plan(self) -> SystemPlan:
         return load_plan(self.root)
 
+    @property
+    def explorer_link(self) -> str:
+        """The link that ``flobc up`` prints."""
+        return build_link(f"http://{self.plan.explorer}", ensure_explorer_password(self.root))
+
     @contextmanager
     def starting_cheaply(self) -> Iterator[None]:
         """Let this process start services from the warm launcher, and on the shared Kafka if the system has one."""
@@ -106,7 +113,7 @@ class WholeSystem:
             if not os.environ.get("FLOBC_TEST_COLD"):  # make soak measures memory, and kills during fsync
                 patch.setattr(local_system, "start_together", warm_launcher.start_together)
             if self._shared_kafka:
-                patch.setattr(local_system, "start_kafka", lambda *_: SimpleNamespace(address=self._shared_kafka))
+                patch.setattr(local_system, "start_kafka", lambda *_, **__: SimpleNamespace(address=self._shared_kafka))
             yield
 
     def up(self) -> None:

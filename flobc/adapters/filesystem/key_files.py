@@ -62,6 +62,11 @@ def _get_mark(path: Path, key: bytes) -> Path:
     return path.with_name(f".{key.hex()[:16]}.unused")
 
 
+def generate_password() -> str:
+    """Return 192 random bits as hex digits, which need no quotes in any configuration or URL."""
+    return secrets.token_hex(24)
+
+
 def encode_key(seed: bytes) -> str:
     """Return the contents of the key file for a 32-byte secret seed."""
     return f"{_PREFIX}{seed.hex()}\n"

@@ -32,6 +32,7 @@ from flobc.errors import (
     UsageError,
     VerificationError,
 )
+from flobc.host.own_servers import find_secret
 from flobc.ports.http_proxy import HttpProxy
 from flobc.ports.telemetry import NO_PEER_REPORTS, PeerFault, PeerReports, describe_peer_fault
 
@@ -55,6 +56,11 @@ class TlsSettings:
     key: Path
     proxy: HttpProxy | None = None
     server_name: str | None = None
+
+    @classmethod
+    def from_folder(cls, folder: Path, server_name: str | None = None) -> TlsSettings:
+        """Return the files in a folder that names them as a Secret of Kubernetes does."""
+        return cls(folder / "ca.crt", folder / "tls.crt", folder / "tls.key", server_name=server_name)
 
 
 class TlsFiles:
@@ -491,7 +497,10 @@ class Connections:
 
 
 def _open_channel(address: str, files: TlsFiles | None) -> Any:
-    """Return a channel that passes traces on. It uses mutual TLS with ``files``, and no TLS if ``files`` is None."""
+    """Return a channel that passes traces on. Without ``files``, it uses TLS only with this user's own system."""
+    if files is None and (folder := find_secret("grpc", address)) is not None:
+        files = TlsFiles(TlsSettings.from_folder(folder))
+
     if files is None:
         channel = grpc.insecure_channel(address, options=CLIENT_OPTIONS)
     else:

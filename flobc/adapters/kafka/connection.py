@@ -4,7 +4,7 @@ import contextlib
 import selectors
 import ssl
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +21,7 @@ from flobc.adapters.kafka.patches import (
 from flobc.adapters.kafka.token_endpoint import TokenEndpoint
 from flobc.adapters.kafka.tokens import TokenProvider, get_token_provider
 from flobc.errors import DataError, FlobcError, TransientError, UsageError
+from flobc.host.own_servers import find_password
 from flobc.ports.http_proxy import HttpProxy
 from flobc.ports.tls_diagnosis import ask_for_refusal, connect_directly
 
@@ -28,6 +29,8 @@ RECORD_OVERHEAD_BYTES = 256
 """Space for the metadata that Kafka adds: 61 bytes per batch, at most 26 per record, and a margin."""
 MAX_RECORD_BYTES = 1024 * 1024 - RECORD_OVERHEAD_BYTES
 """Limit for the size of a record's key and value together. Brokers and their policies usually allow a mebibyte."""
+BUNDLED_USER = "flobc"
+"""The only user of the brokers that ``flobc up`` and the chart start."""
 
 
 class SocketSelector(selectors.PollSelector):
@@ -103,6 +106,18 @@ class KafkaSettings:
     def token_provider(self) -> TokenProvider | None:
         """The provider of tokens for OAUTHBEARER, or None."""
         return None if self.token_source is None else get_token_provider(self.token_source, self.sasl_extensions)
+
+    def with_bundled_login(self, password: str | None) -> KafkaSettings:
+        """Return the settings for a bundled broker with this password. None, or a security of their own, keeps them."""
+        if password is None or self.security_protocol != "PLAINTEXT":
+            return self
+        return replace(
+            self,
+            security_protocol="SASL_PLAINTEXT",
+            sasl_mechanism="PLAIN",
+            sasl_username=BUNDLED_USER,
+            sasl_password=password,
+        )
 
     def get_topic(self, name: str) -> str:
         """Return the name under which Kafka knows a topic."""
@@ -204,6 +219,8 @@ def open_client[Client](kind: Callable[..., Client], settings: KafkaSettings, **
         UsageError: If Kafka, the proxy or the token endpoint refuses the connection.
     """
     prepare_library()
+    if settings.proxy is None:  # behind a proxy, 127.0.0.1 is another machine
+        settings = settings.with_bundled_login(find_password("kafka", settings.address))
 
     # Try the files and the token first: in the library's thread, their errors would be lost.
     has_tls = settings.security_protocol.endswith("SSL")

@@ -47,6 +47,7 @@ class Workload:
         ready: The number of ready pods.
         environment: The literal variables of its main container.
         config_maps: The ConfigMap of each volume that is one, by the volume's name.
+        secrets: The Secret of each volume that is one, by the volume's name.
         claims: The names of the volumes of which each pod has its own.
         party: The party whose data its pods have, if the release has ``data.parties``.
         experiment: What its trainers do on purpose, if they are a group with an attack or a slowdown.
@@ -58,6 +59,7 @@ class Workload:
     ready: int
     environment: Mapping[str, str]
     config_maps: Mapping[str, str] = field(default_factory=dict)
+    secrets: Mapping[str, str] = field(default_factory=dict)
     claims: tuple[str, ...] = ()
     party: str | None = None
     experiment: str | None = None
@@ -154,6 +156,12 @@ class Release:
         with translating_errors(f"read the ConfigMap {name}", RELEASE_RIGHTS):
             config_map = self.cluster.core.read_namespaced_config_map(name, self.namespace, _request_timeout=TIMEOUT_S)
         return ConfigMap(config_map.data or {}, config_map.metadata.annotations or {})
+
+    def read_secret(self, name: str) -> dict[str, str]:
+        """Return the entries of a Secret of the release's namespace that holds texts."""
+        with translating_errors(f"read the Secret {name}", RELEASE_RIGHTS):
+            secret = self.cluster.core.read_namespaced_secret(name, self.namespace, _request_timeout=TIMEOUT_S)
+        return {key: base64.b64decode(value).decode() for key, value in (secret.data or {}).items()}
 
     def copy_config_map(
         self, name: str, new_name: str, entries: Mapping[str, bytes], annotations: Mapping[str, str]
@@ -295,6 +303,7 @@ def _read_workload(workload: Any) -> Workload:
         ready=workload.status.ready_replicas or 0,
         environment={item.name: item.value for item in pod.containers[0].env or () if item.value},
         config_maps={volume.name: volume.config_map.name for volume in pod.volumes or () if volume.config_map},
+        secrets={volume.name: volume.secret.secret_name for volume in pod.volumes or () if volume.secret},
         claims=tuple(claim.metadata.name for claim in claims),
         party=workload.metadata.labels.get(PARTY),
         experiment=(workload.metadata.annotations or {}).get(_EXPERIMENT),

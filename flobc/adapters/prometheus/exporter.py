@@ -5,6 +5,7 @@ import re
 import threading
 import time
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 from typing import Any, get_args
 from wsgiref.simple_server import WSGIServer
 from wsgiref.types import StartResponse, WSGIEnvironment
@@ -20,13 +21,13 @@ from prometheus_client import (
     start_http_server,
 )
 
-from flobc.adapters.prometheus.metric_definitions import CATALOGUE, PHASE_PATH, Phase
+from flobc.adapters.prometheus.metric_definitions import CATALOGUE, PHASE_METRIC, Phase
 from flobc.errors import UsageError
 from flobc.host.listeners import choose_host
 from flobc.ports.telemetry import Meter
 
 _KINDS = {"counter": Counter, "gauge": Gauge, "histogram": Histogram}
-_PHASE = re.compile(rf"{PHASE_PATH}(/(?P<ratio>[0-9]{{1,7}}:[0-9]{{1,7}})/(?P<phase>{'|'.join(get_args(Phase))}))?")
+_PHASE = re.compile(rf"(?P<ratio>[0-9]{{1,7}}:[0-9]{{1,7}}) (?P<phase>{'|'.join(get_args(Phase))})")
 
 
 class Metrics(Meter):
@@ -55,16 +56,19 @@ class Metrics(Meter):
         self._unset_gauges = {metric.name for metric in CATALOGUE if metric.kind == "gauge"}
         self._showing = threading.Lock()
         self._changing_phase = threading.Lock()
+        self._phase_file: Path | None = None
         self._server: WSGIServer | None = None
 
-    def serve(self, address: str) -> str:
+    def serve(self, address: str, phase_file: Path | None = None) -> str:
         """Serve the metrics at HOST:PORT, path /metrics, and return the actual address.
 
-        The path /ready answers 200 while ``flobc_ready`` is 1, and 503 otherwise.
+        The path /ready answers 200 while ``flobc_ready`` is 1, and 503 otherwise. The port only reads: the phase of a
+        load test comes from ``phase_file``, so only those who may write the service's files can set it.
 
         Raises:
             UsageError: If the address is invalid or in use.
         """
+        self._phase_file = phase_file
         host, _, port = address.rpartition(":")
         try:
             self._server, _thread = start_http_server(int(port), choose_host(host), self._registry)
@@ -75,27 +79,25 @@ class Metrics(Meter):
         return f"{host}:{self._server.server_port}"
 
     def _answer(self, request: WSGIEnvironment, start: StartResponse) -> Iterable[bytes]:
-        """Answer an HTTP request: /ready for readiness, a PUT for the phase of a load test, or else the metrics."""
+        """Answer an HTTP request: /ready for readiness, or else the metrics."""
         if request["PATH_INFO"] == "/ready":
             (family,) = self._metrics["flobc_ready"].collect()
             start("200 OK" if family.samples[0].value else "503 Service Unavailable", [])
             return [b""]
 
-        if request["REQUEST_METHOD"] != "PUT":
+        with self._changing_phase:
+            self._read_phase()
             return list(self._export(request, start))
 
-        match = _PHASE.fullmatch(request["PATH_INFO"])
-        if match:
-            self._set_phase(match["ratio"], match["phase"])
-        start("200 OK" if match else "404 Not Found", [])
-        return [b""]
+    def _read_phase(self) -> None:
+        """Export the phase of a load test with the time of its announcement, or none."""
+        self.clear(PHASE_METRIC)
+        if self._phase_file is None:
+            return
 
-    def _set_phase(self, ratio: str, phase: str | None) -> None:
-        """Replace the phase of a load test. None ends it."""
-        with self._changing_phase:
-            self.clear("flobc_load_test_phase_timestamp_seconds")
-            if phase:
-                self.set("flobc_load_test_phase_timestamp_seconds", time.time(), ratio=ratio, phase=phase)
+        with contextlib.suppress(OSError):  # no load test has run
+            if match := _PHASE.fullmatch(self._phase_file.read_text(errors="replace").strip()):
+                self.set(PHASE_METRIC, self._phase_file.stat().st_mtime, **match.groupdict())
 
     def close(self) -> None:
         """Stop serving."""

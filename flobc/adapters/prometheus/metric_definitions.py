@@ -34,8 +34,8 @@ class Metric:
 
 Phase = Literal["scale", "warm-up", "measure", "drain", "check"]
 PHASE_METRIC = "flobc_load_test_phase_timestamp_seconds"
-PHASE_PATH = "/load-test"
-"""A PUT to PATH/RATIO/PHASE on the metrics port sets the phase of a load test, and one to PATH alone ends it."""
+PHASE_FILE = "load-test-phase"
+"""Name of a file in a service's data directory. It holds ``RATIO PHASE`` during a load test, and then nothing."""
 PHASE_RENEWAL_S = 10
 """A load test repeats its phase this often, so that dashboards can end the phase of one that was killed."""
 

@@ -17,7 +17,7 @@ def read_metric(address: str, name: str) -> float:
     Raises:
         TransientError: If the service does not answer, or does not export the metric.
     """
-    text = send_request(address, "GET", f"/metrics?name[]={name}")
+    text = _fetch(address, f"/metrics?name[]={name}")
     for family in text_string_to_metric_families(text):
         for sample in family.samples:
             if sample.name == name:
@@ -25,20 +25,15 @@ def read_metric(address: str, name: str) -> float:
     raise TransientError(f"The service at {address} does not export {name}; upgrade it.", delay_s=1.0)
 
 
-def send_request(address: str, method: str, path: str) -> str:
+def _fetch(address: str, path: str) -> str:
     """Return the body of a service's answer. Proxies in the environment are ignored.
-
-    Args:
-        address: The service's metrics port, as HOST:PORT.
-        method: "GET" for metrics, or "PUT" to announce the phase of a load test.
-        path: The path with its query.
 
     Raises:
         TransientError: If the service does not answer with status 200.
     """
     try:
         with closing(HTTPConnection(address, timeout=_TIMEOUT_S)) as connection:
-            connection.request(method, path)
+            connection.request("GET", path)
             answer = connection.getresponse()
             if answer.status != HTTPStatus.OK:
                 raise HTTPException(f"status {answer.status}")

@@ -16,6 +16,7 @@ from redis.sentinel import MasterNotFoundError
 
 from flobc.adapters.redis.settings import RedisSettings, show_address
 from flobc.errors import FlobcError, StoreFullError, TransientError, UsageError
+from flobc.host.own_servers import find_password
 from flobc.ports.telemetry import SILENCE, Meter
 from flobc.ports.tls_diagnosis import ask_for_refusal
 
@@ -133,7 +134,8 @@ class RedisClient:
         self._user = settings.user or "default"
 
         transport = _build_transport_options(settings)
-        options = {"db": settings.database, "username": settings.user, "password": settings.password, **transport}
+        password = settings.password or find_password("redis", settings.address)
+        options = {"db": settings.database, "username": settings.user, "password": password, **transport}
         self._sentinels: list[Any] = []  # Any, because the library's type annotations are incomplete
         if settings.sentinels:
             sentinel_options = {"password": settings.sentinel_password, **transport}

@@ -5,6 +5,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from flobc.adapters.filesystem.key_files import generate_password
 from flobc.chain.annotations import Annotations
 from flobc.chain.model_folder import is_study_folder
 from flobc.chain.offchain_metadata import find_annotations
@@ -15,6 +16,7 @@ from flobc.cli.shared_options import DEFAULT_PORT, PORT, genesis_option
 from flobc.cli.site_location import SiteLocation
 from flobc.config.value_types import text
 from flobc.errors import TransientError, UsageError
+from flobc.explorer.login import build_link
 from flobc.extras import require_extras
 from flobc.studies.site.directory import POLICY
 from flobc.studies.site.public_files import read_overview
@@ -56,8 +58,9 @@ def _show_site(location: SiteLocation, host: str, port: int, console: Console) -
 
     with location.open() as client:
         name = read_overview(client).name
-        with serving_locally(StewardPages(client, location.describe_options()).resolve, host, port) as address:
-            _announce_and_wait(f"the site {name}", address, console)
+        password = generate_password()
+        with serving_locally(StewardPages(client, location.describe_options()).resolve, host, port, password) as url:
+            _announce_and_wait(f"the site {name}", build_link(url, password), console)
 
 
 def _show_results(folder: Path, host: str, port: int, console: Console) -> None:
@@ -70,14 +73,15 @@ def _show_results(folder: Path, host: str, port: int, console: Console) -> None:
 
     report = verify_export(folder)
     results = report.results
-    with serving_locally(partial(find_result, render_results(results)), host, port) as address:
+    password = generate_password()
+    with serving_locally(partial(find_result, render_results(results)), host, port, password) as url:
         console.say("The reports are signed by the federation that the page names; compare its id with a member's.")
         for chain in sorted(folder.rglob(CHAIN)):
             # Anyone can add a file to the folder. An empty text means that no part of the file was verified.
             unchecked_part = report.files.unchecked.get(chain.relative_to(folder).as_posix())
             if unchecked_part != "":
                 console.say(f"See the training with: flobc explorer {chain}")
-        _announce_and_wait(f"the results of {results.title}", address, console)
+        _announce_and_wait(f"the results of {results.title}", build_link(url, password), console)
 
 
 def _announce_and_wait(source: str, address: str, console: Console) -> None:
@@ -104,8 +108,9 @@ def _show_chain(location: ChainLocation, genesis_path: Path | None, host: str, p
     if location.release.name is not None and location.addresses:
         annotations = replace(annotations, experiment=location.release.deployed.describe_experiment())
 
-    server = WebServer(Explorer(reader, is_trusted=is_trusted, annotations=annotations))
+    password = generate_password()
+    server = WebServer(Explorer(reader, is_trusted=is_trusted, annotations=annotations), password=password)
     try:
-        _announce_and_wait(location.describe(reader), server.start(f"{host}:{port}"), console)
+        _announce_and_wait(location.describe(reader), build_link(server.start(f"{host}:{port}"), password), console)
     finally:
         server.stop()

@@ -30,8 +30,10 @@ from flobc.cli.shared_options import system_option
 from flobc.config.parameters import PARAMETERS, Given
 from flobc.config.value_types import text, whole
 from flobc.errors import DataError, TransientError, UsageError
+from flobc.explorer.login import build_link
 from flobc.extras import has_extra
 from flobc.ops.local.system import create_system, start_system, stop_system
+from flobc.ops.local.system_secrets import ensure_explorer_password
 from flobc.preparation.resolve import describe_codec, resolve
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.genesis import get_chain_id
@@ -157,7 +159,7 @@ def _refuse_unusable_settings(slowdowns: tuple[str, ...], trainers_per_process: 
 
 def _print_system(root: Path, plan: SystemPlan, console: Console) -> None:
     """Print the addresses of a running system, and what to do next."""
-    explorer = f"http://{plan.explorer}" if plan.explorer else None
+    explorer = build_link(f"http://{plan.explorer}", ensure_explorer_password(root)) if plan.explorer else None
     genesis = load_genesis(root)
     traffic = compute_traffic(genesis, len(genesis.validators))
     data = {"directory": str(root), "processes": list_processes(root), "explorer": explorer, "traffic": asdict(traffic)}

@@ -18,6 +18,7 @@ from typing import Any
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
 from flobc.adapters.filesystem.directory_locks import list_contents
 from flobc.adapters.filesystem.text_files import load_json_lines
+from flobc.adapters.grpc import TlsSettings
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.kafka import KafkaTopic
 from flobc.adapters.prometheus.metric_definitions import Phase
@@ -29,13 +30,12 @@ from flobc.ops.load_test.block_verifier import BlockVerifier
 from flobc.ops.load_test.delivery_check import AnnouncedBlock, BlockArrivals, DeliveryCheck, DeliveryStatus
 from flobc.ops.load_test.local_scaler import scale
 from flobc.ops.load_test.node_metrics import (
-    Announce,
     BusyReadings,
-    announcing,
     compute_busy_share,
     read_busy,
     read_min_interval,
 )
+from flobc.ops.load_test.phases import Announce, announcing
 from flobc.ops.load_test.plan import LoadPlan, LoadStep, Window
 from flobc.ops.load_test.targets import LoadTarget, read_step
 from flobc.ops.load_test.timetable import Activity, Timetable, find_scaling
@@ -47,7 +47,6 @@ from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.params import ChainParams
 from flobc.protocol.sync_schemes import SyncParams
-from flobc.runtime.settings import find_tls
 from flobc.text.formatting import show_count
 
 MEASUREMENTS = "measurements.jsonl"
@@ -215,7 +214,7 @@ def open_step_runner(
         TransientError: If the ledgers or Kafka do not answer.
         DataError: If they do not have this chain.
     """
-    tls = find_tls()
+    tls = system.tls
     with ExitStack() as stack:
         ledger = stack.enter_context(closing(LedgerClient(system.ledgers, tls)))
         reader = LedgerReader(system.ledgers, tls, genesis)
@@ -232,7 +231,7 @@ def open_step_runner(
             topic = KafkaTopic(system.kafka, updates_name)
             delivery = stack.enter_context(DeliveryCheck(topic, lambda: arrivals.height, from_start=system.is_new))
 
-        set_dashboard_phase = stack.enter_context(announcing(system.open_metrics, say))
+        set_dashboard_phase = stack.enter_context(announcing(system.write_phase, say))
         yield StepRunner(
             system=system,
             plan=plan,
@@ -425,7 +424,7 @@ class StepRunner:
         digests_by_height = {block.height: block.digest for block in self._arrivals.list_blocks(0)}
         for address in self._system.ledgers:
             wait_until(
-                functools.partial(_is_at, address, height, digests_by_height),
+                functools.partial(_is_at, address, self._system.tls, height, digests_by_height),
                 f"{address} to be at height {height}",
                 DELIVERY_CHECK_S,
             )
@@ -494,9 +493,9 @@ def _describe_settings(task: str, params: ChainParams) -> str:
     )
 
 
-def _is_at(address: str, height: int, digests_by_height: dict[int, bytes]) -> bool:
+def _is_at(address: str, tls: TlsSettings | None, height: int, digests_by_height: dict[int, bytes]) -> bool:
     """Return whether a ledger has reached a height. Raise VerificationError if its head is not one that was seen."""
-    with closing(LedgerClient((address,), find_tls())) as client:
+    with closing(LedgerClient((address,), tls)) as client:
         head = client.get_head()
     if head is None or head.height < height:
         return height == 0

@@ -1,23 +1,18 @@
-"""Uses the metrics ports of nodes: reads how long they compute, and announces the phases of a load test."""
+"""Uses the metrics ports of nodes to read how long they compute."""
 
-import queue
-import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager
 from functools import partial
 
-from flobc.adapters.prometheus.metric_definitions import PHASE_PATH, PHASE_RENEWAL_S, Phase
-from flobc.adapters.prometheus.scraping import read_metric, send_request
-from flobc.errors import FlobcError, TransientError
-from flobc.ops.load_test.plan import LoadStep
+from flobc.adapters.prometheus.scraping import read_metric
+from flobc.errors import TransientError
 from flobc.ops.local.system import Say
 from flobc.ports.scaler import ScaledRole
 
 OpenMetrics = Callable[[ScaledRole, int], AbstractContextManager[Sequence[str]]]
 """Yields the metrics addresses of the first processes of a role, at most this many; none if one of them is unknown."""
-Announce = Callable[[LoadStep, Phase], None]
 BusyReadings = list[tuple[float, float]]
 """For each process, the time of the reading and its busy seconds so far."""
 _READERS = 8
@@ -61,41 +56,3 @@ def compute_busy_share(before: BusyReadings, after: BusyReadings) -> float | Non
     ]
     # The counter advances only with a service's events, so it can be slightly ahead of the time between two readings.
     return None if min(shares) < 0 else min(1.0, max(shares))
-
-
-@contextmanager
-def announcing(open_metrics: OpenMetrics, say: Say) -> Iterator[Announce]:
-    """Yield a function that sets the phase which the dashboards show. It neither blocks nor fails.
-
-    The first validator exports the phase, because it runs in every step.
-    """
-    paths: queue.SimpleQueue[str] = queue.SimpleQueue()
-    with open_metrics("validator", 1) as addresses:
-        thread = threading.Thread(target=_send_phases, args=(addresses, paths, say), name="flobc-phases", daemon=True)
-        thread.start()
-        try:
-            yield lambda step, phase: paths.put(f"{PHASE_PATH}/{step.name}/{phase}")
-        finally:
-            paths.put(PHASE_PATH)
-            thread.join(PHASE_RENEWAL_S)
-
-
-def _send_phases(addresses: Sequence[str], paths: queue.SimpleQueue[str], say: Say) -> None:
-    """Send each phase from the queue to the nodes' metrics ports, and repeat it every ``PHASE_RENEWAL_S`` seconds.
-
-    A phase is the path of a request. The bare ``PHASE_PATH`` is the last one. Only the first failure is reported.
-    """
-    path = paths.get()
-    has_failed = False
-    while True:
-        try:
-            for address in addresses:
-                send_request(address, "PUT", path)
-        except FlobcError as error:
-            if not has_failed:
-                say(f"The dashboards may miss phases of this load test. {error}")
-            has_failed = True
-        if path == PHASE_PATH:
-            return
-        with suppress(queue.Empty):
-            path = paths.get(timeout=PHASE_RENEWAL_S)

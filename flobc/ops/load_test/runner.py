@@ -17,7 +17,6 @@ from flobc.ops.load_test.timetable import Activity, Timetable, list_step_activit
 from flobc.ops.local.system import Say
 from flobc.ops.polling import wait_until
 from flobc.protocol.consensus.state import ChainState
-from flobc.runtime.settings import find_tls
 from flobc.text.formatting import show_count
 
 _STATE_S = 30.0
@@ -135,7 +134,7 @@ def _choose_ending(system: LoadTarget, *, changes_chain: bool) -> Activity:
 
 
 def _read_state(system: LoadTarget) -> ChainState:
-    with closing(LedgerClient(system.ledgers, find_tls())) as ledger:
+    with closing(LedgerClient(system.ledgers, system.tls)) as ledger:
         genesis = ledger.get_genesis()
         if genesis is None:
             raise DataError(f"The ledgers at {', '.join(system.ledgers)} have no genesis; use other ledgers.")

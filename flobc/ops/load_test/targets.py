@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from flobc.adapters.grpc import TlsSettings
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.kubernetes import HelmRelease, KubernetesScaler, PodMeter, Release
 from flobc.chain.local_system_directory import is_system_directory, load_plan
@@ -20,14 +21,16 @@ from flobc.ops.load_test.backstop import BackstopSwitch, LocalBackstop, ReleaseB
 from flobc.ops.load_test.keeping_awake import keeping_awake
 from flobc.ops.load_test.local_scaler import LocalScaler, ProcessMeter, find_metrics
 from flobc.ops.load_test.node_metrics import OpenMetrics
+from flobc.ops.load_test.phases import WritePhase, write_local_phase, write_release_phase
 from flobc.ops.load_test.plan import LoadPlan, LoadStep
 from flobc.ops.load_test.timetable import USUAL_LOCAL_S, USUAL_RELEASE_S
 from flobc.ops.local.system import Say, create_system, start_system, stop_servers, stop_system
 from flobc.ops.polling import wait_until
 from flobc.ops.release_kafka import reaching_kafka
+from flobc.ops.release_secrets import copying_certificate, read_kafka_password
 from flobc.ports.scaler import SCALED_ROLES, ScaledRole, Scaler, UsageMeter
 from flobc.preparation.resolve import resolve
-from flobc.runtime.settings import find_kafka
+from flobc.runtime.settings import find_kafka, find_tls
 from flobc.text.formatting import show_count
 
 CLIENT_ID = "load"
@@ -41,7 +44,9 @@ class LoadTarget:
         scaler: Changes its numbers of nodes.
         meter: Reads its CPU usage.
         open_metrics: Yields the addresses of its nodes' metrics.
+        write_phase: Tells its first validator the phase of the load test.
         ledgers: The addresses of its ledgers.
+        tls: The files for mutual TLS with them, if any.
         kafka: How to reach its Kafka, or None. Without it, lost updates cannot be detected.
         is_new: Whether the load test started the chain.
         backstop: Turns its chain's backstop off and on.
@@ -50,7 +55,9 @@ class LoadTarget:
     scaler: Scaler
     meter: UsageMeter
     open_metrics: OpenMetrics
+    write_phase: WritePhase
     ledgers: tuple[str, ...]
+    tls: TlsSettings | None
     kafka: KafkaSettings | None
     is_new: bool
     backstop: BackstopSwitch
@@ -195,7 +202,9 @@ def build_local_target(root: Path, say: Say, timeout_s: float, *, is_new: bool) 
         scaler=LocalScaler(root, say, timeout_s),
         meter=ProcessMeter(root),
         open_metrics=partial(open_local_metrics, root),
+        write_phase=partial(write_local_phase, root),
         ledgers=plan.ledgers,
+        tls=find_tls(),
         kafka=find_kafka(plan.kafka, CLIENT_ID),
         is_new=is_new,
         backstop=LocalBackstop(root, timeout_s),
@@ -255,7 +264,9 @@ class RunningRelease(_ExistingSystem):
                 scaler=self._scaler,
                 meter=PodMeter(release.cluster, release.namespace, release.name),
                 open_metrics=self.open_metrics,
+                write_phase=partial(write_release_phase, release),
                 ledgers=tuple(ledger.split(",")),
+                tls=find_tls() or stack.enter_context(copying_certificate(release)),
                 kafka=kafka,
                 is_new=False,
                 backstop=ReleaseBackstop(self._scaler, self._helm),
@@ -265,7 +276,7 @@ class RunningRelease(_ExistingSystem):
     def open_kafka(self) -> Iterator[KafkaSettings | None]:
         """Yield how to reach Kafka: at the given address, or else the release's own through the Kubernetes API."""
         if self._kafka is not None:
-            yield find_kafka(self._kafka, CLIENT_ID)
+            yield find_kafka(self._kafka, CLIENT_ID).with_bundled_login(read_kafka_password(self._release))
             return
         with reaching_kafka(self._release, CLIENT_ID) as kafka:
             if kafka is None:

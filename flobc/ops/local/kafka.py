@@ -1,4 +1,4 @@
-"""Starts a Kafka broker on this machine for development and tests: one node, no replicas, no security by default.
+"""Starts a Kafka broker on this machine for development and tests: one node, no replicas.
 
 It runs in Docker if there is an engine, otherwise in Java with jars that Maven downloads once per user.
 """
@@ -18,8 +18,10 @@ from types import MappingProxyType
 
 from flobc.adapters.detached_processes import DetachedProcess, LocalServer, ask, is_port_open, require_free_port
 from flobc.adapters.filesystem.atomic_files import make_private
+from flobc.adapters.kafka.connection import BUNDLED_USER
 from flobc.errors import FlobcError, UsageError
 from flobc.host.cache_directory import get_cache
+from flobc.ops.generated_secrets import PASSWORD, ensure_password, write_private_file
 from flobc.ops.local.free_ports import find_free_port
 
 KAFKA_VERSION = "4.4.0"
@@ -168,10 +170,30 @@ log.retention.check.interval.ms=10000
 metadata.max.idle.interval.ms=0
 log.cleaner.dedupe.buffer.size=4194304
 """
+# PLAIN, because SCRAM's users are records of the metadata log, and an existing log would have none.
+# The listeners keep their names, which that log has stored. The controller needs the password too: it deletes topics.
+_LOGIN_PROPERTIES = """\
+listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:SASL_PLAINTEXT
+inter.broker.listener.name=PLAINTEXT
+sasl.enabled.mechanisms=PLAIN
+sasl.mechanism.inter.broker.protocol=PLAIN
+sasl.mechanism.controller.protocol=PLAIN
+listener.name.plaintext.plain.sasl.jaas.config={login}
+listener.name.controller.plain.sasl.jaas.config={login}
+"""
+_LOGIN = (
+    "org.apache.kafka.common.security.plain.PlainLoginModule required "
+    'username="{user}" password="{password}" user_{user}="{password}";'
+)
 
 
 def start_kafka(
-    directory: Path, port: int | None = None, more: Mapping[str, str] = NOTHING_MORE, format_options: Sequence[str] = ()
+    directory: Path,
+    port: int | None = None,
+    more: Mapping[str, str] = NOTHING_MORE,
+    format_options: Sequence[str] = (),
+    *,
+    has_password: bool = False,
 ) -> LocalServer:
     """Start a broker, and wait until it serves clients at 127.0.0.1.
 
@@ -182,6 +204,8 @@ def start_kafka(
         port: The broker's port. The default is the last port that was used with this directory, or else a free one.
         more: Broker properties that override ``_PROPERTIES``. They may use the same placeholders.
         format_options: Arguments for Kafka's storage tool, which prepares a new directory.
+        has_password: Whether clients need the password in the directory, which is generated if there is none. A
+            directory that has one always demands it.
 
     Raises:
         UsageError: If Kafka cannot run here, already runs in this directory, or if the port is taken.
@@ -200,15 +224,20 @@ def start_kafka(
     require_free_port("Kafka", _HOST, port, _PORT_TIMEOUT_S if port == old_port else 0)
     runner = find_runner(directory, port)
 
-    template = _PROPERTIES + "".join(f"{name}={value}\n" for name, value in more.items())
-    properties.write_text(
+    template = _PROPERTIES
+    if has_password or (directory / PASSWORD).exists():
+        login = _LOGIN.format(user=BUNDLED_USER, password=ensure_password(directory))
+        template += _LOGIN_PROPERTIES.format(login=login)
+    template += "".join(f"{name}={value}\n" for name, value in more.items())
+    write_private_file(
+        properties,
         template.format(
             host=_HOST,
             listen_host=runner.listen_host,
             port=port,
             controller_port=controller_port or find_free_port(_HOST),
             data=directory / "data",
-        )
+        ),
     )
     make_private(directory / "data")  # it has all updates
     _format_once(runner, directory, properties, format_options)

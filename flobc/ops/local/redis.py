@@ -7,10 +7,10 @@ from dataclasses import replace
 from pathlib import Path
 
 from flobc.adapters.detached_processes import LocalServer, ask, require_free_port
-from flobc.adapters.filesystem.key_files import create_private_file
 from flobc.adapters.redis.client import RedisClient
 from flobc.adapters.redis.settings import RedisSettings
 from flobc.errors import TransientError, UsageError
+from flobc.ops.generated_secrets import write_private_file
 from flobc.ops.local.free_ports import find_free_port
 
 DOCKER_IMAGE = "redis"
@@ -62,8 +62,7 @@ def start_redis(directory: Path, port: int | None = None, password: str | None =
 
     command = _build_docker_command(directory, port) if program is None else _build_command(program, directory, port)
     if password is not None:  # in a file, because other users can read a command line
-        (directory / _PASSWORD).unlink(missing_ok=True)
-        create_private_file(directory / _PASSWORD, "password", f"requirepass {password}\n")
+        write_private_file(directory / _PASSWORD, f"requirepass {password}\n")
         command += ["--include", f"{'/data' if program is None else directory}/{_PASSWORD}"]
 
     server.start(command)

@@ -3,7 +3,8 @@
 ::
 
     DIR/settings.json, DIR/genesis     as in a run's directory     DIR/system.json   addresses
-    DIR/kafka/  DIR/redis/             the servers' data and logs  DIR/initial/      the first model
+    DIR/kafka/  DIR/redis/             data, logs and passwords    DIR/initial/      the first model
+    DIR/tls/                           the certificate with which services and commands speak gRPC
     DIR/nodes/NAME/                    a node's key, data, log and process number
     DIR/traces/NAME.jsonl              a node's spans, with --traces
     DIR/best/                          the best model at the last stop
@@ -40,6 +41,7 @@ from flobc.chain.local_system_directory import (
     get_server,
     is_served,
     is_system_directory,
+    list_processes,
     load_plan,
     save_best,
     save_plan,
@@ -66,10 +68,18 @@ from flobc.learning.task_api.common_examples import FILE_NAME as COMMON_EXAMPLES
 from flobc.learning.task_api.common_examples import encode_common_examples
 from flobc.learning.task_api.task import Task
 from flobc.learning.user_code.plugins import ALLOW_VARIABLE
+from flobc.ops.generated_secrets import ensure_password
 from flobc.ops.local.free_ports import find_free_addresses, find_free_port
 from flobc.ops.local.kafka import start_kafka
 from flobc.ops.local.launcher import HOST, Launch, start_together, stop_processes
 from flobc.ops.local.redis import start_redis
+from flobc.ops.local.system_secrets import (
+    build_access_variables,
+    create_secrets,
+    ensure_explorer_password,
+    has_secrets,
+    register_system,
+)
 from flobc.ops.polling import wait_until
 from flobc.preparation.data_shards import build_shards, warn_of_small_shards
 from flobc.preparation.genesis_builder import RequireRoom, list_first_vectors, prepare_chain, state_budget
@@ -236,21 +246,39 @@ def start_system(
         )
         save_plan(root, plan)
 
-    plan = load_plan(root)
-    say("Kafka ...")
-    kafka = ensure_server(get_server(root, "kafka"), lambda port: start_kafka(root / "kafka", port).address, plan.kafka)
-    say("Redis ...")
-    redis = ensure_server(get_server(root, "redis"), lambda port: start_redis(root / "redis", port).address, plan.redis)
-    plan = dataclasses.replace(plan, kafka=kafka, redis=redis)
+    if not has_secrets(root):
+        if any(list_processes(root).values()):
+            say("The system runs without passwords, so it restarts with them.")
+            stop_system(root, say)
+        create_secrets(root, load_plan(root))
 
+    plan = _start_servers(root, load_plan(root), say)
     plan = _apply_options(root, plan, explorer=explorer, traces=traces, rounds=rounds)
     save_plan(root, plan)
+    if plan.explorer:
+        ensure_explorer_password(root)
 
     counts = {"ledger": len(plan.ledgers), "validator": len(plan.validators), "trainer": plan.trainers}
     say(f"{', '.join(show_count(count, role) for role, count in counts.items())} ...")
     start_nodes(root, settings, plan, plan.list_nodes())
     _wait_until_ready(root, plan)
     return plan
+
+
+def _start_servers(root: Path, plan: SystemPlan, say: Say) -> SystemPlan:
+    """Start Kafka and Redis with their passwords unless they run, and return the plan with their addresses."""
+
+    def start_own_kafka(port: int) -> str:
+        return start_kafka(root / "kafka", port, has_password=True).address
+
+    def start_own_redis(port: int) -> str:
+        return start_redis(root / "redis", port, ensure_password(root / "redis")).address
+
+    say("Kafka ...")
+    kafka = ensure_server(get_server(root, "kafka"), start_own_kafka, plan.kafka)
+    say("Redis ...")
+    redis = ensure_server(get_server(root, "redis"), start_own_redis, plan.redis)
+    return dataclasses.replace(plan, kafka=kafka, redis=redis)
 
 
 def _apply_options(
@@ -277,6 +305,7 @@ def _apply_options(
 
 def start_nodes(root: Path, settings: ResolvedSettings, plan: SystemPlan, nodes: Sequence[tuple[str, int]]) -> None:
     """Start those of the services, given as role and index, that do not run. Do not wait until they are ready."""
+    register_system(root, plan)
     # Trainers and validators start last, so that the other services do not inherit their import of torch.
     ordered = sorted(nodes, key=lambda node: node[0] in LEARNERS)
     start_together([_build_launch(root, settings, plan, *node) for node in ordered], load_genesis(root))
@@ -288,6 +317,7 @@ def start_node(root: Path, settings: ResolvedSettings, plan: SystemPlan, role: s
     Raises:
         UsageError: If it is already running.
     """
+    register_system(root, plan)
     _build_launch(root, settings, plan, role, index).start_alone()
 
 
@@ -415,6 +445,7 @@ def _build_environment(
     """Return the variables that configure one service."""
     node = root / "nodes" / f"{role}-{index}"
     environment = {"GENESIS": str(root / "genesis"), "DATA": str(node), "KAFKA": plan.kafka}
+    environment |= build_access_variables(root, role)
     if (root / "kafka").is_dir():  # the system's own broker, whose files are read by their names without a prefix
         environment["KAFKA_TOPIC_PREFIX"] = ""
     if plan.traces and role != "explorer":

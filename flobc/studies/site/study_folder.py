@@ -88,7 +88,7 @@ class Progress(BaseModel):
     Attributes:
         height: The newest block of the site's ledger, or None if the ledger does not answer yet.
         ledger: The ledger's address.
-        explorer: The explorer's address.
+        explorer: The link to the explorer, with its password and without its scheme.
         problems: Sentences about nodes that do not take part, here or at other sites.
         warnings: Sentences about what the site's nodes do otherwise than the study says.
         failure: Why the supervisor ends.

@@ -28,6 +28,7 @@ def run_explorer(settings: ExplorerSettings, loop: EventLoop) -> None:
     """
     # Load the settings for HTTPS, the chain, and what the pages show beside its blocks.
     certificate_and_key = settings.get_certificate_and_key()
+    password = settings.read_web_password()
     chain = load_chain(settings)
     annotations = _build_annotations(chain, settings)
 
@@ -35,7 +36,7 @@ def run_explorer(settings: ExplorerSettings, loop: EventLoop) -> None:
     addresses = split_addresses(settings.ledgers)
     reader = watch_ledgers(addresses, settings.build_tls(), chain.genesis, reports=loop.connections)
     explorer = Explorer(reader, is_trusted=True, directory=settings.data, meter=loop.metrics, annotations=annotations)
-    server = WebServer(explorer, certificate_and_key)
+    server = WebServer(explorer, certificate_and_key, password)
 
     # Serve the pages, and report how full the data directory's disk is, until the loop stops.
     try:

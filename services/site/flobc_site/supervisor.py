@@ -11,7 +11,6 @@ from their disks, so there is only this one way to recover.
 import json
 import logging
 import os
-import secrets
 import shutil
 import signal
 import stat
@@ -24,6 +23,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import replace_atomically, write_atomically
+from flobc.adapters.filesystem.key_files import generate_password
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.grpc import TlsSettings
 from flobc.analysis.absences import read_attendance
@@ -37,6 +37,7 @@ from flobc.chain.readers import ChainReader
 from flobc.chain.readers.remote_ledgers import ASKING, watch_ledgers
 from flobc.chain.verification import verify_chain
 from flobc.errors import FlobcError, NotFoundError, TransientError, UsageError, VerificationError
+from flobc.explorer.login import build_link
 from flobc.extras import has_extra
 from flobc.host.process_pool import ProcessPool
 from flobc.learning.frameworks.thread_limits import THREADS_VARIABLE
@@ -45,6 +46,7 @@ from flobc.learning.task_api.calls import closing_task
 from flobc.learning.task_api.task import Vector
 from flobc.learning.user_code.task_names import is_script
 from flobc.model_export.export import export_folder
+from flobc.ops.generated_secrets import PASSWORD, ensure_password
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.launcher import HOST, Launch, become, fork_services, stop_processes
 from flobc.ops.local.redis import start_redis
@@ -150,7 +152,7 @@ class Supervisor:
             self._obtain_first_vectors()
         if "FLOBC_REDIS" not in os.environ:
             # Without a sandbox, other studies share the machine's network.
-            password = secrets.token_hex()
+            password = generate_password()
             os.environ["FLOBC_REDIS_PASSWORD"] = password
             os.environ["FLOBC_REDIS"] = start_redis(self._work / "redis", password=password).address
 
@@ -170,7 +172,8 @@ class Supervisor:
         explorer = OnDemandServer(self._build_launch("explorer"))
         try:
             if has_extra("explorer"):
-                self._update_progress(explorer=explorer.listen(_choose_address("explorer")))
+                password = ensure_password(self._work / "explorer")
+                self._update_progress(explorer=build_link(explorer.listen(_choose_address("explorer")), password))
 
             with closing(watch_ledgers([str(self._progress.ledger)], self._tls, self._study.genesis, ASKING)) as reader:
                 while not stopping.wait(_POLL_S):
@@ -208,6 +211,8 @@ class Supervisor:
         if role == "validator":
             settings["KEEP_PAYLOADS"] = self._recomputes
             settings["VALIDATOR_PARTITION"] = "shared"  # all of the site's data, which its check has counted
+        if role == "explorer":
+            settings["WEB_PASSWORD_FILE"] = self._work / role / PASSWORD
         if self._has_all_first_vectors():
             settings["INITIAL_MODEL"] = self._inputs / MODELS
 

@@ -5,6 +5,7 @@ import re
 import socket
 import subprocess
 import sys
+import urllib.error
 import urllib.request
 from pathlib import Path
 
@@ -86,11 +87,14 @@ def test_a_run_s_directory_is_shown_until_the_signal(tmp_path: Path) -> None:
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
     try:
         assert process.stdout is not None
-        address = re.findall(r"http://[\d.]+:\d+", process.stdout.readline())[0]
-        with urllib.request.urlopen(f"{address}/events") as stream:
+        address, query = re.findall(r"(http://[\d.]+:\d+)/(\?token=\w+)", process.stdout.readline())[0]
+        with pytest.raises(urllib.error.HTTPError, match="401") as refusal:
+            urllib.request.urlopen(f"{address}/trainers")
+        refusal.value.close()
+        with urllib.request.urlopen(f"{address}/events{query}") as stream:
             while b'"/blocks/3' not in (line := stream.readline()) and b"/blocks/3" not in line:
                 assert line
-        with urllib.request.urlopen(f"{address}/trainers") as page:
+        with urllib.request.urlopen(f"{address}/trainers{query}") as page:
             text = page.read().decode()
         assert text.count("recent update") == 3
         assert get_chain_id(load_genesis(root)).hex() in text

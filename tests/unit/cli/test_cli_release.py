@@ -18,6 +18,7 @@ from flobc.adapters.grpc import TlsSettings
 from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.adapters.kubernetes import Release, connect
 from flobc.cli.main import EXIT_STOPPED, EXIT_USAGE, main, program
+from flobc.ops.generated_secrets import generate_certificate, write_private_folder
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import decode_genesis
 from tests.support.certificates import build_authority, build_tls
@@ -167,6 +168,25 @@ def test_a_ledger_s_certificate_must_name_its_service(
         assert "uses mutual TLS; give --tls-ca" in capsys.readouterr().err
         assert main(["status", *OF_RELEASE, *files]) == code
     assert ("its certificate does not name this host" in capsys.readouterr().err) == bool(code)
+
+
+def test_a_command_reads_the_generated_certificate_if_it_may(
+    api: KubeApi, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    files = generate_certificate(["lab-ledger.flobc.svc"])
+    write_private_folder(tmp_path / "tls", files)
+    data = {name: base64.b64encode(text.encode()).decode() for name, text in files.items()}
+    api.secrets["lab-grpc-certificate"] = {"data": data}
+    add_ledgers(api, FLOBC_GRPC_CA="/secrets/grpc/ca.crt")
+    (ledgers,) = api.deployments.values()
+    volumes = ledgers["spec"]["template"]["spec"]["volumes"]
+    volumes.append({"name": "secret-grpc", "secret": {"secretName": "lab-grpc-certificate"}})
+
+    with serving_chain(api, TlsSettings.from_folder(tmp_path / "tls")):
+        assert main(["status", *OF_RELEASE]) == 0
+        api.refusals["secrets"] = 403
+        assert main(["status", *OF_RELEASE]) == EXIT_USAGE
+    assert "not allowed to read the Secret lab-grpc-certificate" in capsys.readouterr().err
 
 
 @pytest.mark.usefixtures("stores")

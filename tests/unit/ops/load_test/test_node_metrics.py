@@ -1,17 +1,21 @@
-"""What a load test reads from the metrics ports of nodes, and what it may write there."""
+"""What a load test reads from the metrics ports of nodes, and how its phases get there."""
 
 import time
 from contextlib import closing
+from functools import partial
+from pathlib import Path
 
+import httpx
 import pytest
 
 from flobc.adapters.prometheus import Metrics
-from flobc.adapters.prometheus.metric_definitions import PHASE_METRIC
-from flobc.adapters.prometheus.scraping import send_request
-from flobc.errors import TransientError
+from flobc.adapters.prometheus.metric_definitions import PHASE_FILE, PHASE_METRIC
 from flobc.ops.load_test.node_metrics import compute_busy_share, read_busy
+from flobc.ops.load_test.phases import announcing, write_local_phase
+from flobc.ops.load_test.plan import LoadStep
 from flobc.runtime.event_loop import EventLoop
 from tests.support.scraping import scrape
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.parametrize(("kind", "counts"), [("score", True), ("watch", False)])
@@ -39,13 +43,22 @@ def test_the_share_is_the_busiest_node_s_or_absent() -> None:
     assert "not measured" in messages[0]
 
 
-def test_clients_can_set_one_valid_phase_and_no_other_text() -> None:
+def test_a_phase_comes_from_the_validator_s_file_and_from_no_client(tmp_path: Path) -> None:
+    def list_shown() -> list[str]:
+        lines = httpx.get(f"http://{address}/metrics").text.splitlines()
+        return [line.split()[0].removeprefix(PHASE_METRIC) for line in lines if line.startswith(PHASE_METRIC)]
+
     with closing(Metrics()) as metrics:
-        address = metrics.serve("127.0.0.1:0")
-        send_request(address, "PUT", "/load-test/2:1/scale")
-        send_request(address, "PUT", "/load-test/7:3/measure")
-        for path in ("/load-test/7:3/other", "/load-test/many/measure", "/metrics"):
-            with pytest.raises(TransientError, match="404"):
-                send_request(address, "PUT", path)
-        shown = [dict(labels) for name, labels in scrape(metrics) if name == PHASE_METRIC]
-    assert shown == [{"ratio": "7:3", "phase": "measure"}]
+        address = metrics.serve("127.0.0.1:0", tmp_path / "nodes" / "validator-0" / PHASE_FILE)
+        httpx.put(f"http://{address}/load-test/7:3/measure")
+        assert list_shown() == []
+
+        with announcing(partial(write_local_phase, tmp_path), pytest.fail) as announce:
+            announce(LoadStep(trainers=2, validators=1), "scale")
+            announce(LoadStep(trainers=7, validators=3), "measure")
+            wait_until(lambda: list_shown() == ['{phase="measure",ratio="7:3"}'])
+        assert list_shown() == []
+
+        for text in ("7:3 other", "many measure"):
+            write_local_phase(tmp_path, text)
+            assert list_shown() == []
