@@ -44,7 +44,12 @@ verify:
       name: verify
       image: flobc-ledger
       command: [python, -m, flobc.cli.main]
-      args: [verify, "flobc-ledger.flobc.svc:7000"]
+      args:
+        - verify
+        - flobc-ledger.flobc.svc:7000
+        - --tls-ca=/secrets/grpc/ca.crt
+        - --tls-certificate=/secrets/grpc/tls.crt
+        - --tls-key=/secrets/grpc/tls.key
     executionMode:
       kubernetesCluster: {jobManifestPath: k8s/verify-job.yaml}
 portForward:

@@ -20,6 +20,7 @@ spec:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
+        fsGroup: 10001
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: verify
@@ -33,6 +34,9 @@ spec:
             limits: {memory: 512Mi}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
+            - {name: grpc, mountPath: /secrets/grpc, readOnly: true}
       volumes:
         - name: tmp
           emptyDir: {sizeLimit: 256Mi}
+        - name: grpc
+          secret: {secretName: flobc-grpc-certificate, defaultMode: 0440}

@@ -13,9 +13,10 @@ for pages in explorer grafana; do
         echo "flobc-$pages is not ready yet. To see why: kubectl -n flobc describe pod -l app.kubernetes.io/component=$pages" >&2
 done
 
-cat <<'END'
+token=$(kubectl -n flobc get secret flobc-explorer-password --ignore-not-found -o go-template='{{.data.password | base64decode}}')
+cat <<END
 
 The chain is running. Open its pages, each with a command in a separate terminal:
-  explorer  http://127.0.0.1:8080   kubectl -n flobc port-forward service/flobc-explorer 8080:80
-  Grafana   http://127.0.0.1:3000   kubectl -n flobc port-forward service/flobc-grafana 3000
+  explorer  kubectl -n flobc port-forward service/flobc-explorer 8080:80   http://127.0.0.1:8080/?token=$token
+  Grafana   kubectl -n flobc port-forward service/flobc-grafana 3000       http://127.0.0.1:3000
 END

@@ -265,7 +265,7 @@ ledgers:
     ipFamilyPolicy: PreferDualStack
     # The annotations of the Service.
     annotations: {}
-  # Resource requests and limits of a pod, and of the others with this image: `helm test`, and the Job for `scaling`.
+  # Resource requests and limits of a pod, and of the others with this image: `helm test`, and the Jobs for Secrets and `scaling`.
   # Clients that read slowly can make a ledger hold 1.5 GiB more than it usually needs.
   resources:
     requests: {cpu: 50m, memory: 192Mi}
@@ -329,6 +329,9 @@ archive:
 explorer:
   # Whether to create it.
   enabled: true
+  # Whether viewers need the generated password in the Secret NAME-explorer-password. The pages offer the model, so turn it
+  # off only for a public chain.
+  login: true
   # The number of pods; each one follows the chain independently.
   replicas: 1
   # The disk space in each pod for the index of the chain, a few hundred bytes per update. It is lost with the pod.
@@ -386,7 +389,7 @@ development: false
 
 # Kafka, which holds the ordered log and the updates.
 kafka:
-  # bundled (brokers in this release, without authentication) or external.
+  # bundled (brokers in this release, with a generated password) or external.
   mode: bundled
   # Keep all updates forever, so that `flobc verify --full` can recompute every model. The volume then needs space for all of
   # them. If false, Kafka deletes an update when no block can use it any more. On an existing chain, also change the topic
@@ -484,7 +487,7 @@ kafka:
 
 # Redis, in which ledgers store the chain.
 redis:
-  # bundled (one server in this release, accessible to ledgers only) or external.
+  # bundled (one server in this release, with a generated password that only ledgers get) or external.
   mode: bundled
   # A single server with an append-only file on its own volume, and without eviction.
   bundled:
@@ -542,7 +545,8 @@ redis:
 
 # Authentication between services over gRPC.
 grpc:
-  # Mutual TLS, for all roles or for none. Each Secret contains tls.crt and tls.key.
+  # Your own certificates for mutual TLS, for all roles or for none. Each Secret contains tls.crt and tls.key. Without them,
+  # a release with ledgers or validators generates one certificate for all its services.
   tls:
     # The trainers' Secret.
     trainer: ""
@@ -619,10 +623,11 @@ networkPolicy:
   # Who may also connect to all pods, such as the proxies of a service mesh; as `ingress` in a NetworkPolicy.
   extraIngress: []
   # Other clients of validators, ledgers and the bundled Kafka, such as invited trainers; as `from` in a NetworkPolicy.
+  # They also need the release's Secrets (`flobc docs kubernetes`).
   peers: []
   # Other clients of ledgers, as `from` in a NetworkPolicy.
   clients: []
-  # Clients of the explorer, as `from` in a NetworkPolicy. It has no login. `kubectl port-forward` always works.
+  # Clients of the explorer, as `from` in a NetworkPolicy. `kubectl port-forward` always works.
   viewers: []
   # Clients that read metrics, as `from` in a NetworkPolicy.
   monitoring: []
@@ -664,7 +669,7 @@ monitoring:
       resources:
         requests: {cpu: 50m, memory: 256Mi}
         limits: {memory: 512Mi}
-    # Grafana, with read-only dashboards and without login.
+    # Grafana, with read-only dashboards. It needs no login, because it shows only what the metrics ports do.
     grafana:
       # The container image.
       image: grafana/grafana:12.1.1

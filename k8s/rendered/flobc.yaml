@@ -169,6 +169,10 @@ spec:
         - {name: FLOBC_DATA, value: /tmp/index}
         - {name: FLOBC_LOG_LEVEL, value: INFO}
         - {name: OMP_NUM_THREADS, value: '1'}
+        - {name: FLOBC_WEB_PASSWORD_FILE, value: /secrets/explorer/password}
+        - {name: FLOBC_GRPC_CA, value: /secrets/grpc/ca.crt}
+        - {name: FLOBC_GRPC_CERTIFICATE, value: /secrets/grpc/tls.crt}
+        - {name: FLOBC_GRPC_KEY, value: /secrets/grpc/tls.key}
         ports:
         - {name: http, containerPort: 8080}
         - {name: metrics, containerPort: 9100}
@@ -201,6 +205,8 @@ spec:
         volumeMounts:
         - {name: chain, mountPath: /chain, readOnly: true}
         - {name: tmp, mountPath: /tmp}
+        - {name: secret-explorer, mountPath: /secrets/explorer, readOnly: true}
+        - {name: secret-grpc, mountPath: /secrets/grpc, readOnly: true}
       volumes:
       - name: chain
         configMap:
@@ -209,6 +215,10 @@ spec:
           - {key: genesis, path: genesis}
       - name: tmp
         emptyDir: {sizeLimit: 1Gi}
+      - name: secret-explorer
+        secret: {defaultMode: 288, secretName: flobc-explorer-password}
+      - name: secret-grpc
+        secret: {defaultMode: 288, secretName: flobc-grpc-certificate}
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -437,7 +447,17 @@ data: {server.properties: 'process.roles=broker,controller
 
     controller.listener.names=CONTROLLER
 
-    listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT
+    # Both listeners demand the password. They keep their names, which the metadata log has stored.
+
+    listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:SASL_PLAINTEXT
+
+    inter.broker.listener.name=PLAINTEXT
+
+    sasl.enabled.mechanisms=PLAIN
+
+    sasl.mechanism.inter.broker.protocol=PLAIN
+
+    sasl.mechanism.controller.protocol=PLAIN
 
     log.dirs=/kafka/data
 
@@ -477,16 +497,21 @@ data: {server.properties: 'process.roles=broker,controller
 
     appender.console.layout.pattern = %d %p %c{1}: %m%n
 
-    ', start.sh: "set -eu\nhost=flobc-kafka-$FLOBC_INDEX.flobc-kafka.flobc.svc\n{\n    cat /config/server.properties\n   \
-    \ echo \"node.id=$((FLOBC_INDEX + 1))\"\n    echo \"advertised.listeners=PLAINTEXT://$host:9092,CONTROLLER://localhost:9093\"\
+    ', start.sh: "set -eu\nhost=flobc-kafka-$FLOBC_INDEX.flobc-kafka.flobc.svc\npassword=$(cat /secrets/kafka/password)\n\
+    login=\"org.apache.kafka.common.security.plain.PlainLoginModule required username=\\\"flobc\\\" password=\\\"$password\\\
+    \"\"\n# For Kafka's tools in this pod: --command-config /tmp/client.properties\nfor setting in security.protocol=SASL_PLAINTEXT\
+    \ sasl.mechanism=PLAIN \"sasl.jaas.config=$login;\"; do\n    echo \"$setting\"\ndone >/tmp/client.properties\n{\n    cat\
+    \ /config/server.properties\n    for listener in plaintext controller; do\n        echo \"listener.name.$listener.plain.sasl.jaas.config=$login\
+    \ user_flobc=\\\"$password\\\";\"\n    done\n    echo \"node.id=$((FLOBC_INDEX + 1))\"\n    echo \"advertised.listeners=PLAINTEXT://$host:9092,CONTROLLER://localhost:9093\"\
     \n} >/tmp/server.properties\nif [ ! -e /kafka/data/meta.properties ]; then\n    # Under the chart 1.0.0, the runtime left\
     \ an empty folder of root here, as the mount point of the image's volume.\n    rmdir /kafka/data 2>/dev/null || true\n\
-    \    echo 1 >/kafka/replicas\n    java -XX:TieredStopAtLevel=1 -cp '/opt/kafka/libs/*' kafka.tools.StorageTool format\
-    \ --standalone --ignore-formatted \\\n        -t 0f60d3123e878cc93c536A -c /tmp/server.properties\nfi\n# Volumes outlive\
-    \ a release. With another number of brokers, this one would form a second Kafka beside the others.\nreplicas=$(cat /kafka/replicas\
-    \ 2>/dev/null || echo 1)\nif [ \"$replicas\" != 1 ]; then\n    echo \"This volume belongs to a Kafka with kafka.bundled.replicas=$replicas;\
-    \ restore that value.\" >&2\n    exit 2\nfi\nexec java -Xms320m -Xmx320m -XX:+UseSerialGC -XX:+ExitOnOutOfMemoryError\
-    \ \\\n    -Dlog4j2.configurationFile=/config/log4j2.properties \\\n    -cp '/opt/kafka/libs/*' kafka.Kafka /tmp/server.properties\n"}
+    \    echo 1 >/kafka/replicas\n    : >/kafka/has-password\n    java -XX:TieredStopAtLevel=1 -cp '/opt/kafka/libs/*' kafka.tools.StorageTool\
+    \ format --standalone --ignore-formatted \\\n        -t 0f60d3123e878cc93c536A -c /tmp/server.properties\nfi\n# Volumes\
+    \ outlive a release. With another number of brokers, this one would form a second Kafka beside the others.\nreplicas=$(cat\
+    \ /kafka/replicas 2>/dev/null || echo 1)\nif [ \"$replicas\" != 1 ]; then\n    echo \"This volume belongs to a Kafka with\
+    \ kafka.bundled.replicas=$replicas; restore that value.\" >&2\n    exit 2\nfi\nexec java -Xms320m -Xmx320m -XX:+UseSerialGC\
+    \ -XX:+ExitOnOutOfMemoryError \\\n    -Dlog4j2.configurationFile=/config/log4j2.properties \\\n    -cp '/opt/kafka/libs/*'\
+    \ kafka.Kafka /tmp/server.properties\n"}
 ---
 apiVersion: v1
 kind: Service
@@ -540,14 +565,17 @@ spec:
         - {name: kafka, containerPort: 9092}
         startupProbe:
           tcpSocket: {port: kafka}
+          timeoutSeconds: 3
           periodSeconds: 2
           failureThreshold: 900
         livenessProbe:
           tcpSocket: {port: kafka}
+          timeoutSeconds: 3
           periodSeconds: 10
           failureThreshold: 6
         readinessProbe:
           tcpSocket: {port: kafka}
+          timeoutSeconds: 3
           periodSeconds: 5
         securityContext:
           allowPrivilegeEscalation: false
@@ -561,11 +589,14 @@ spec:
         - {name: data, mountPath: /kafka}
         - {name: config, mountPath: /config, readOnly: true}
         - {name: tmp, mountPath: /tmp}
+        - {name: secret-kafka, mountPath: /secrets/kafka, readOnly: true}
       volumes:
       - name: config
         configMap: {name: flobc-kafka}
       - name: tmp
         emptyDir: {}
+      - name: secret-kafka
+        secret: {defaultMode: 288, secretName: flobc-kafka-password}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   volumeClaimTemplates:
   - apiVersion: v1
@@ -635,6 +666,13 @@ spec:
         - {name: FLOBC_METRICS, value: '[::]:9100'}
         - {name: FLOBC_LOG_LEVEL, value: INFO}
         - {name: OMP_NUM_THREADS, value: '1'}
+        - {name: FLOBC_KAFKA_SECURITY, value: sasl_plaintext}
+        - {name: FLOBC_KAFKA_SASL_MECHANISM, value: PLAIN}
+        - {name: FLOBC_KAFKA_USER, value: flobc}
+        - {name: FLOBC_KAFKA_PASSWORD_FILE, value: /secrets/kafka/password}
+        - {name: FLOBC_GRPC_CA, value: /secrets/grpc/ca.crt}
+        - {name: FLOBC_GRPC_CERTIFICATE, value: /secrets/grpc/tls.crt}
+        - {name: FLOBC_GRPC_KEY, value: /secrets/grpc/tls.key}
         - {name: FLOBC_GENESIS, value: /chain/genesis}
         - {name: FLOBC_DATA, value: /tmp}
         - {name: FLOBC_KEEP_BLOCKS, value: '20000'}
@@ -642,6 +680,7 @@ spec:
         - {name: FLOBC_ARCHIVE_PAYLOADS, value: 'false'}
         - {name: FLOBC_VALIDATORS, value: 'file:/addresses/validators'}
         - {name: FLOBC_REDIS, value: 'flobc-redis.flobc.svc:6379'}
+        - {name: FLOBC_REDIS_PASSWORD_FILE, value: /secrets/redis/password}
         ports:
         - {name: grpc, containerPort: 7000}
         - {name: metrics, containerPort: 9100}
@@ -650,17 +689,16 @@ spec:
             exec:
               command: [sleep, '3']
         startupProbe:
-          grpc: {port: 7000, service: grpc.health.v1.Health}
+          tcpSocket: {port: grpc}
           periodSeconds: 2
-          timeoutSeconds: 3
           failureThreshold: 300
         livenessProbe:
-          grpc: {port: 7000, service: grpc.health.v1.Health}
+          tcpSocket: {port: grpc}
           periodSeconds: 10
           timeoutSeconds: 5
           failureThreshold: 6
         readinessProbe:
-          grpc: {port: 7000}
+          httpGet: {port: metrics, path: /ready}
           periodSeconds: 2
           timeoutSeconds: 3
           failureThreshold: 8
@@ -677,6 +715,9 @@ spec:
         - {name: addresses, mountPath: /addresses, readOnly: true}
         - {name: tmp, mountPath: /tmp}
         - {name: archive, mountPath: /archive}
+        - {name: secret-grpc, mountPath: /secrets/grpc, readOnly: true}
+        - {name: secret-kafka, mountPath: /secrets/kafka, readOnly: true}
+        - {name: secret-redis, mountPath: /secrets/redis, readOnly: true}
       volumes:
       - name: chain
         configMap:
@@ -689,6 +730,12 @@ spec:
         emptyDir: {sizeLimit: 1Gi}
       - name: archive
         persistentVolumeClaim: {claimName: flobc-archive}
+      - name: secret-grpc
+        secret: {defaultMode: 288, secretName: flobc-grpc-certificate}
+      - name: secret-kafka
+        secret: {defaultMode: 288, secretName: flobc-kafka-password}
+      - name: secret-redis
+        secret: {defaultMode: 288, secretName: flobc-redis-password}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -950,6 +997,27 @@ spec:
     - {port: 443, protocol: TCP}
     - {port: 6443, protocol: TCP}
 ---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: flobc-secrets
+  labels: {app.kubernetes.io/component: secrets, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
+  annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
+    helm.sh/hook-weight: '-10'}
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: secrets}
+  policyTypes: [Ingress, Egress]
+  ingress: null
+  egress:
+  - ports:
+    - {port: 53, protocol: UDP}
+    - {port: 53, protocol: TCP}
+  - ports:
+    - {port: 443, protocol: TCP}
+    - {port: 6443, protocol: TCP}
+---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -1048,6 +1116,13 @@ spec:
         - {name: OMP_NUM_THREADS, value: '1'}
         - {name: FLOBC_INDEX, value: '0'}
         - {name: FLOBC_KAFKA, value: 'flobc-kafka.flobc.svc:9092'}
+        - {name: FLOBC_KAFKA_SECURITY, value: sasl_plaintext}
+        - {name: FLOBC_KAFKA_SASL_MECHANISM, value: PLAIN}
+        - {name: FLOBC_KAFKA_USER, value: flobc}
+        - {name: FLOBC_KAFKA_PASSWORD_FILE, value: /secrets/kafka/password}
+        - {name: FLOBC_GRPC_CA, value: /secrets/grpc/ca.crt}
+        - {name: FLOBC_GRPC_CERTIFICATE, value: /secrets/grpc/tls.crt}
+        - {name: FLOBC_GRPC_KEY, value: /secrets/grpc/tls.key}
         securityContext:
           allowPrivilegeEscalation: false
           capabilities:
@@ -1059,11 +1134,17 @@ spec:
         volumeMounts:
         - {name: chain, mountPath: /chain, readOnly: true}
         - {name: tmp, mountPath: /tmp}
+        - {name: secret-grpc, mountPath: /secrets/grpc, readOnly: true}
+        - {name: secret-kafka, mountPath: /secrets/kafka, readOnly: true}
       volumes:
       - name: chain
         configMap: {name: flobc-chain}
       - name: tmp
         emptyDir: {medium: Memory, sizeLimit: 256Mi}
+      - name: secret-grpc
+        secret: {defaultMode: 288, optional: true, secretName: flobc-grpc-certificate}
+      - name: secret-kafka
+        secret: {defaultMode: 288, optional: true, secretName: flobc-kafka-password}
 ---
 apiVersion: batch/v1
 kind: Job
@@ -1119,6 +1200,13 @@ spec:
         - {name: OMP_NUM_THREADS, value: '1'}
         - {name: FLOBC_INDEX, value: '0'}
         - {name: FLOBC_KAFKA, value: 'flobc-kafka.flobc.svc:9092'}
+        - {name: FLOBC_KAFKA_SECURITY, value: sasl_plaintext}
+        - {name: FLOBC_KAFKA_SASL_MECHANISM, value: PLAIN}
+        - {name: FLOBC_KAFKA_USER, value: flobc}
+        - {name: FLOBC_KAFKA_PASSWORD_FILE, value: /secrets/kafka/password}
+        - {name: FLOBC_GRPC_CA, value: /secrets/grpc/ca.crt}
+        - {name: FLOBC_GRPC_CERTIFICATE, value: /secrets/grpc/tls.crt}
+        - {name: FLOBC_GRPC_KEY, value: /secrets/grpc/tls.key}
         securityContext:
           allowPrivilegeEscalation: false
           capabilities:
@@ -1130,11 +1218,17 @@ spec:
         volumeMounts:
         - {name: chain, mountPath: /chain, readOnly: true}
         - {name: tmp, mountPath: /tmp}
+        - {name: secret-grpc, mountPath: /secrets/grpc, readOnly: true}
+        - {name: secret-kafka, mountPath: /secrets/kafka, readOnly: true}
       volumes:
       - name: chain
         configMap: {name: flobc-chain}
       - name: tmp
         emptyDir: {medium: Memory, sizeLimit: 256Mi}
+      - name: secret-grpc
+        secret: {defaultMode: 288, optional: true, secretName: flobc-grpc-certificate}
+      - name: secret-kafka
+        secret: {defaultMode: 288, optional: true, secretName: flobc-kafka-password}
 ---
 apiVersion: v1
 kind: Service
@@ -1177,8 +1271,9 @@ spec:
       containers:
       - name: redis
         image: redis:8.2.2
-        command: [sh, -c, exec redis-server --dir /data --appendonly yes --appendfsync everysec --save "" --rdbcompression
-            no --maxmemory $((MEMORY_BYTES / 2)) --maxmemory-policy noeviction --protected-mode no]
+        command: [sh, -c, "set -eu\nread -r password </secrets/redis/password || test -n \"$password\"\nexec redis-server\
+            \ - --dir /data --appendonly yes --appendfsync everysec --save \"\" --rdbcompression no \\\n    --maxmemory $((MEMORY_BYTES\
+            \ / 2)) --maxmemory-policy noeviction <<END\nrequirepass $password\nEND\n"]
         env:
         - name: MEMORY_BYTES
           valueFrom:
@@ -1191,7 +1286,8 @@ spec:
           failureThreshold: 6
         readinessProbe:
           exec:
-            command: [sh, -c, test "$(redis-cli ping)" = PONG]
+            command: [sh, -c, read -r REDISCLI_AUTH </secrets/redis/password; export REDISCLI_AUTH; test "$(redis-cli ping)"
+                = PONG]
           periodSeconds: 5
           timeoutSeconds: 3
         securityContext:
@@ -1204,6 +1300,10 @@ spec:
           requests: {cpu: 50m, memory: 64Mi}
         volumeMounts:
         - {name: data, mountPath: /data}
+        - {name: secret-redis, mountPath: /secrets/redis, readOnly: true}
+      volumes:
+      - name: secret-redis
+        secret: {defaultMode: 288, secretName: flobc-redis-password}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   volumeClaimTemplates:
   - apiVersion: v1
@@ -1245,6 +1345,105 @@ data: {enrol.sh: "# Usage: enrol.sh ROLE. Puts on a node's volume what its servi
     $chain/genesis\" \"$data/models\" \"$(folder $((generation - 1)))\"\n    fi\n    if [ -e \"$chain/common-examples.npz\"\
     \ ]; then\n        place \"$chain/common-examples.npz\" \"$data/common-examples.npz\"\n    fi\nfi\nplace \"$chain/genesis\"\
     \ \"$data/genesis\"\n"}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: flobc-secrets
+  labels: {app.kubernetes.io/component: secrets, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
+  annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
+    helm.sh/hook-weight: '-10'}
+automountServiceAccountToken: false
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: flobc-secrets
+  labels: {app.kubernetes.io/component: secrets, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
+  annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
+    helm.sh/hook-weight: '-10'}
+rules:
+- apiGroups: ['']
+  resources: [secrets]
+  verbs: [create]
+- apiGroups: ['']
+  resources: [secrets]
+  resourceNames: [flobc-explorer-password, flobc-grpc-certificate, flobc-kafka-password, flobc-redis-password]
+  verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: flobc-secrets
+  labels: {app.kubernetes.io/component: secrets, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
+  annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
+    helm.sh/hook-weight: '-10'}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: flobc-secrets}
+subjects:
+- {kind: ServiceAccount, name: flobc-secrets, namespace: flobc}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: flobc-secrets
+  labels: {app.kubernetes.io/component: secrets, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
+  annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
+    helm.sh/hook-weight: '-4', helm.sh/hook-output-log-policy: hook-failed}
+spec:
+  backoffLimit: 6
+  ttlSecondsAfterFinished: 60
+  podFailurePolicy:
+    rules:
+    - action: FailJob
+      onExitCodes:
+        containerName: secrets
+        operator: In
+        values: [2]
+      onPodConditions: []
+  template:
+    metadata:
+      labels: {app.kubernetes.io/component: secrets, app.kubernetes.io/instance: flobc, app.kubernetes.io/name: flobc, sidecar.istio.io/inject: 'false'}
+      annotations: {linkerd.io/inject: disabled}
+    spec:
+      enableServiceLinks: false
+      serviceAccountName: flobc-secrets
+      automountServiceAccountToken: true
+      securityContext:
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile: {type: RuntimeDefault}
+      restartPolicy: Never
+      containers:
+      - name: secrets
+        image: flobc-ledger:3.0.0
+        imagePullPolicy: IfNotPresent
+        command: [python, -m, flobc.ops.k8s_jobs, generate-secrets]
+        args: [flobc-explorer-password, flobc-kafka-password, flobc-redis-password]
+        env:
+        - {name: CERTIFICATES, value: '{"flobc-grpc-certificate":["flobc-ledger","flobc-ledger.flobc","flobc-ledger.flobc.svc","flobc-ledger.flobc.svc.cluster.local","*.flobc-validator.flobc.svc"]}'}
+        - {name: NAMESPACE, value: flobc}
+        - {name: INSTANCE, value: flobc}
+        - {name: COMMON_LABELS, value: '{}'}
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop: [ALL]
+          readOnlyRootFilesystem: true
+        resources:
+          limits: {memory: 2Gi}
+          requests: {cpu: 50m, memory: 192Mi}
+        volumeMounts:
+        - {name: tmp, mountPath: /tmp}
+      volumes:
+      - name: tmp
+        emptyDir: {sizeLimit: 16Mi}
 ---
 apiVersion: v1
 kind: Service
@@ -1339,6 +1538,13 @@ spec:
         - name: OMP_NUM_THREADS
           valueFrom:
             resourceFieldRef: {resource: requests.cpu}
+        - {name: FLOBC_KAFKA_SECURITY, value: sasl_plaintext}
+        - {name: FLOBC_KAFKA_SASL_MECHANISM, value: PLAIN}
+        - {name: FLOBC_KAFKA_USER, value: flobc}
+        - {name: FLOBC_KAFKA_PASSWORD_FILE, value: /secrets/kafka/password}
+        - {name: FLOBC_GRPC_CA, value: /secrets/grpc/ca.crt}
+        - {name: FLOBC_GRPC_CERTIFICATE, value: /secrets/grpc/tls.crt}
+        - {name: FLOBC_GRPC_KEY, value: /secrets/grpc/tls.key}
         - {name: FLOBC_GENESIS, value: /data/genesis}
         - {name: FLOBC_DATA, value: /data}
         - {name: FLOBC_REUSE_SHARDS, value: 'true'}
@@ -1383,6 +1589,8 @@ spec:
         - {name: data, mountPath: /data}
         - {name: tmp, mountPath: /tmp}
         - {name: shared-memory, mountPath: /dev/shm}
+        - {name: secret-grpc, mountPath: /secrets/grpc, readOnly: true}
+        - {name: secret-kafka, mountPath: /secrets/kafka, readOnly: true}
       volumes:
       - name: chain
         configMap: {name: flobc-chain}
@@ -1396,6 +1604,10 @@ spec:
         emptyDir: {sizeLimit: 1Gi}
       - name: shared-memory
         emptyDir: {medium: Memory, sizeLimit: 1Gi}
+      - name: secret-grpc
+        secret: {defaultMode: 288, secretName: flobc-grpc-certificate}
+      - name: secret-kafka
+        secret: {defaultMode: 288, secretName: flobc-kafka-password}
   volumeClaimTemplates:
   - apiVersion: v1
     kind: PersistentVolumeClaim
@@ -1499,6 +1711,13 @@ spec:
         - {name: FLOBC_METRICS, value: '[::]:9100'}
         - {name: FLOBC_LOG_LEVEL, value: INFO}
         - {name: OMP_NUM_THREADS, value: '1'}
+        - {name: FLOBC_KAFKA_SECURITY, value: sasl_plaintext}
+        - {name: FLOBC_KAFKA_SASL_MECHANISM, value: PLAIN}
+        - {name: FLOBC_KAFKA_USER, value: flobc}
+        - {name: FLOBC_KAFKA_PASSWORD_FILE, value: /secrets/kafka/password}
+        - {name: FLOBC_GRPC_CA, value: /secrets/grpc/ca.crt}
+        - {name: FLOBC_GRPC_CERTIFICATE, value: /secrets/grpc/tls.crt}
+        - {name: FLOBC_GRPC_KEY, value: /secrets/grpc/tls.key}
         - {name: FLOBC_GENESIS, value: /data/genesis}
         - {name: FLOBC_DATA, value: /data}
         - {name: FLOBC_REUSE_SHARDS, value: 'true'}
@@ -1520,17 +1739,16 @@ spec:
         - {name: grpc, containerPort: 7000}
         - {name: metrics, containerPort: 9100}
         startupProbe:
-          grpc: {port: 7000, service: grpc.health.v1.Health}
+          tcpSocket: {port: grpc}
           periodSeconds: 2
-          timeoutSeconds: 3
           failureThreshold: 300
         livenessProbe:
-          grpc: {port: 7000, service: grpc.health.v1.Health}
+          tcpSocket: {port: grpc}
           periodSeconds: 10
           timeoutSeconds: 5
           failureThreshold: 6
         readinessProbe:
-          grpc: {port: 7000}
+          httpGet: {port: metrics, path: /ready}
           periodSeconds: 2
           timeoutSeconds: 3
           failureThreshold: 8
@@ -1547,6 +1765,8 @@ spec:
         - {name: tmp, mountPath: /tmp}
         - {name: shared-memory, mountPath: /dev/shm}
         - {name: addresses, mountPath: /addresses, readOnly: true}
+        - {name: secret-grpc, mountPath: /secrets/grpc, readOnly: true}
+        - {name: secret-kafka, mountPath: /secrets/kafka, readOnly: true}
       volumes:
       - name: chain
         configMap: {name: flobc-chain}
@@ -1560,6 +1780,10 @@ spec:
         emptyDir: {sizeLimit: 1Gi}
       - name: shared-memory
         emptyDir: {medium: Memory, sizeLimit: 1Gi}
+      - name: secret-grpc
+        secret: {defaultMode: 288, secretName: flobc-grpc-certificate}
+      - name: secret-kafka
+        secret: {defaultMode: 288, secretName: flobc-kafka-password}
   volumeClaimTemplates:
   - apiVersion: v1
     kind: PersistentVolumeClaim

@@ -44,11 +44,15 @@ ready_timeout_s: {PATIENCE_S:.0f}
 
 @dataclass
 class Shell:
-    """A user's shell in the repository. ``pages`` has the port of each Service whose pages ``make up`` has named."""
+    """A user's shell in the repository. ``pages`` has the port of each Service whose pages ``make up`` has named.
+
+    ``token`` is the password in the link to the explorer that it has printed.
+    """
 
     release: Release
     environment: dict[str, str]
     pages: dict[str, int]
+    token: str = ""
 
     def make(self, *words: str) -> str:
         command = ["make", *words, f"VENV={sys.prefix}"]
@@ -60,6 +64,7 @@ class Shell:
         # A full verification needs all updates, and the tests expect further blocks at any time.
         printed = self.make("up", f"ARGS=--set kafka.keepUpdates=true,rest=false {' '.join(options)}")
         self.pages = {name: int(port) for name, port in re.findall(r"port-forward (\S+) (?:\d+:)?(\d+)", printed)}
+        self.token = re.findall(r"/\?token=(\w+)", printed)[0]
 
 
 def fill_in(expression: str) -> str:
@@ -100,7 +105,7 @@ class TestTheCommandsOfTheReadme:
         release = shell.release
         release.wait_until("block 10", lambda: release.read_height() >= 10)
         with release.forward("service/flobc-explorer", shell.pages["service/flobc-explorer"]) as address:
-            page = f"http://{address}/blocks/10"
+            page = f"http://{address}/blocks/10?token={shell.token}"
             release.wait_until(page, lambda: httpx.get(page, timeout=PATIENCE_S).is_success)
         assert release.count_restarts() == 0
 

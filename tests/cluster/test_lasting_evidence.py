@@ -3,9 +3,7 @@
 import json
 import subprocess
 import sys
-import tarfile
 from collections.abc import Iterator
-from io import BytesIO
 from pathlib import Path
 from typing import Any
 
@@ -14,13 +12,10 @@ import pytest
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.runtime.resting import EARLIEST_HEIGHT, RESTING_FILE
 from flobc.version import __version__
-from tests.support.cluster.cluster import Cluster, load_images
-from tests.support.cluster.engine import ROOT, build_services, find_engine
+from tests.support.cluster.cluster import Cluster
+from tests.support.cluster.previous import PREVIOUS_TAG, ROLES
 from tests.support.cluster.release import CHART, LIGHT_TASK, PATIENCE_S, Release
 
-PREVIOUS_COMMIT = "c3d07e7d7"
-PREVIOUS_TAG = "previous"
-ROLES = ("ledger", "explorer", "validator", "trainer")
 SHORT_RETENTION = {"ledgers": {"keepBlocks": 8}}
 PLAN = f"""\
 steps: [{{trainers: 2, validators: 2}}]
@@ -83,25 +78,6 @@ def release(cluster: Cluster, request: pytest.FixtureRequest) -> Iterator[Releas
     made.defaults = {}
     yield made
     cluster.delete_namespace(made.namespace)
-
-
-@pytest.fixture
-def previous_chart(cluster: Cluster, tmp_path: Path) -> Path:
-    """The chart of the previous release. Its images are on the node."""
-    if cluster.node is None:
-        pytest.skip("Only the test node can be given the images of the previous release.")
-    source = tmp_path / "previous"
-    files = subprocess.run(["git", "archive", PREVIOUS_COMMIT], cwd=ROOT, capture_output=True, check=True).stdout
-    with tarfile.open(fileobj=BytesIO(files)) as archive:
-        archive.extractall(source, filter="data")
-
-    engine = find_engine()
-    assert engine is not None
-    try:
-        load_images(engine, cluster.node, build_services(engine, source, PREVIOUS_TAG, ROLES))
-    finally:
-        engine.stop()
-    return source / "charts" / "flobc"
 
 
 def test_the_previous_release_is_upgraded_and_continues_its_chain(

@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
+from unittest import mock
 from urllib.parse import urlsplit
 
 import pytest
@@ -236,7 +237,7 @@ def test_a_fourth_party_joins_the_same_chain(trained: Project) -> None:
     release.wait_until("a block with updates of four parties", has_everybody)
     report("from helm upgrade to a block of four parties", f"{time.monotonic() - start_s:.0f} s")
     assert release.verify()["chain"] == chain
-    with release.reach_ledger() as address:
+    with release.reach_ledger() as address, mock.patch.dict(os.environ, release.build_tls_variables()):
         assert json.loads(trained.flobc("status", address).stdout)["validators"] == 4
     release.uninstall()  # it would train for ever
 

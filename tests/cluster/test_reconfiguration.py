@@ -137,7 +137,7 @@ def test_the_ratio_changes_while_a_large_model_trains(large: Release, tmp_path: 
             flush=True,
         )
     height = max(arrivals)
-    with large.reach_ledger() as address, closing(watch_ledgers([address])) as reader:
+    with large.reach_ledger() as address, closing(watch_ledgers([address], large.find_tls())) as reader:
         headers = [block.header for number in range(1, height + 1) if (block := reader.read_block(number))]
     assert len(headers) == height
     assert Closing.DEADLINE not in {header.closing for header in headers}

@@ -113,7 +113,8 @@ def test_the_model_learns_once_the_policy_takes_the_weight_of_a_hostile_group(re
     assert read_weight() > 0.25
     assert ask(release, "status")["validation_accuracy"] < 0.25
     with release.forward("service/flobc-explorer", 80) as address:
-        page = httpx.get(f"http://{address}/trainers", timeout=PATIENCE_S).text
+        login = ("viewer", release.read_secret("explorer-password")["password"])
+        page = httpx.get(f"http://{address}/trainers", auth=login, timeout=PATIENCE_S).text
     assert all(words in page for words in (*hostile, "experiment", "sign flip:factor=3"))
 
     pods = release.list_ready("trainer")

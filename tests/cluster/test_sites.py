@@ -23,6 +23,7 @@ import numpy as np
 import pytest
 import yaml
 
+from flobc.adapters.filesystem.key_files import generate_password
 from flobc.adapters.kubernetes import connect
 from flobc.adapters.kubernetes.sites import open_site_client
 from flobc.errors import TransientError
@@ -35,6 +36,7 @@ from tests.support.images import IMAGES
 from tests.support.instruction_sets import OTHER_INSTRUCTION_SET
 
 NAMESPACE = "flobc-sites"
+KAFKA_SECRET = "board-flobc-kafka-password"
 SITES = ("north", "south", "west")
 SITE_CHART = ROOT / "charts" / "flobc-site"
 SITE_VALUES_VARIABLE = "FLOBC_TEST_SITE_VALUES"
@@ -138,12 +140,13 @@ def apply(release: Release, folder: Path, *items: dict[str, Any]) -> None:
 
 
 def start_kafka(release: Release, folder: Path) -> None:
-    """Start only the Kafka of the other chart, open to all."""
+    """Start only the Kafka of the other chart, with one password for all sites."""
     templates = ("--show-only", "templates/kafka.yaml", "--show-only", "templates/accounts.yaml")
     text = release.cluster.helm("template", release.release, str(CHART), "--namespace", NAMESPACE, *templates)
     pods = {"matchLabels": {"app.kubernetes.io/component": "kafka"}}
     allow = {"podSelector": pods, "policyTypes": ["Ingress", "Egress"], "ingress": [{}], "egress": [{}]}
     policy = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "kafka"}}
+    release.kubectl("create", "secret", "generic", KAFKA_SECRET, f"--from-literal=password={generate_password()}")
     apply(release, folder, *filter(None, yaml.safe_load_all(text)), policy | {"spec": allow})
 
 
@@ -191,9 +194,9 @@ def create_site(folder: Path, site: str) -> None:
 
 def install(federation: Federation, site: str, verb: str = "install") -> None:
     folder = federation.folder
-    (folder / "small.json").write_text(
-        json.dumps({"site": SMALL, "studies": SMALL | {"redis": CPU_LIMIT}} | ASSIGNED_USER)
-    )
+    login = [{"name": "FLOBC_KAFKA_USER", "value": "flobc"}, {"name": "FLOBC_KAFKA_SASL_MECHANISM", "value": "PLAIN"}]
+    small = {"site": SMALL | {"extraEnv": login}, "studies": SMALL | {"redis": CPU_LIMIT}}
+    (folder / "small.json").write_text(json.dumps(small | {"kafka": {"existingSecret": KAFKA_SECRET}} | ASSIGNED_USER))
     files = [folder / site / "site.yaml", folder / site / "secrets.json", folder / "small.json"]
     values = [f"--values={path}" for path in (*files, os.environ.get(SITE_VALUES_VARIABLE)) if path]
     given = ("--set-file", f"federation={folder / 'oncology.json'}", "--set", f"id={federation.id}")
@@ -223,7 +226,7 @@ def federation(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> It
         restrict(cluster, NAMESPACE, folder)
 
         cards = [f"{site}/{site}.card" for site in SITES]
-        address = f"{kafka.name}-kafka.{NAMESPACE}.svc:9092"
+        address = f"sasl_plaintext://{kafka.name}-kafka.{NAMESPACE}.svc:9092"
         founded = run_flobc(folder, "federation", "new", "oncology", *cards, "--kafka", address)
         made = Federation(folder, founded.stdout.strip(), kafka)
 

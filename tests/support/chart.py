@@ -29,7 +29,7 @@ SANDBOX = sorted((ROOT / "k8s" / "sandbox").glob("*.yaml"))
 LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 """libyaml is ten times faster, but PyYAML may have been built without it."""
 Item = dict[str, Any]
-JOBS = ("genesis", "reconfiguration", "check", "scale", "archive", "test")
+JOBS = ("genesis", "reconfiguration", "check", "scale", "secrets", "archive", "test")
 
 
 @functools.cache

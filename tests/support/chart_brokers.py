@@ -13,6 +13,9 @@ import pytest
 from flobc.adapters.detached_processes import DetachedProcess, is_port_open
 from flobc.adapters.kafka import KafkaSettings, describe_replication
 from flobc.errors import TransientError
+from flobc.host.own_servers import register_server
+from flobc.host.process_ids import write_pid
+from flobc.ops.generated_secrets import PASSWORD, ensure_password
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import fetch_jars, read_java_version
 from flobc.ops.polling import wait_until
@@ -41,6 +44,10 @@ class ChartBrokers:
         items = render({"kafka": {"bundled": {"replicas": replicas}}})
         self._files: dict[str, str] = find(items, "ConfigMap", "r1-flobc-kafka")["data"]
         self.address = self._translate(get_environment(get_pod(items, "r1-flobc-trainer"))["FLOBC_KAFKA"], 0)
+        # As with ``flobc up``, this user's clients find the password by the address, here as long as the test runs.
+        ensure_password(folder)
+        write_pid(folder / "test.pid", os.getpid())
+        register_server("kafka", self.address, folder / PASSWORD, [folder / "test.pid"])
         self.nodes = [
             DetachedProcess(f"Kafka {index}", folder / f"{index}.pid", folder / f"{index}.log")
             for index in range(replicas)
@@ -87,6 +94,7 @@ class ChartBrokers:
         pod = self._folder / str(index)
         local = {
             "/opt/kafka/libs": str(fetch_jars()),
+            "/secrets/kafka/password": str(self._folder / PASSWORD),
             ":9092": f":{self._port}",
             ":9093": f":{self._controller_port}",
             **{path: f"{pod}{path}" for path in ("/config/", "/tmp/", "/kafka/")},

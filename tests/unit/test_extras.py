@@ -92,7 +92,7 @@ def test_a_ledger_s_image_runs_what_the_chart_starts_in_it(tmp_path: Path) -> No
     """``helm test``, the first scale, the init container that makes keys, and the CronJob that archives."""
     build_chain(tmp_path / "chain")
     program = """
-import flobc.ops.k8s_jobs.helm_tests, flobc.ops.k8s_jobs.scale, flobc.adapters.s3
+import flobc.ops.k8s_jobs.helm_tests, flobc.ops.k8s_jobs.scale, flobc.ops.k8s_jobs.secret_generation, flobc.adapters.s3
 import flobc.cli.commands.ops.genesis, flobc.cli.commands.ops.member, flobc.cli.commands.up_down, flobc.cli.main
 assert flobc.cli.main.main(["ops", "member", "keygen", "key"]) == 0
 sys.exit(flobc.cli.main.main(["chain", "archive", "chain", "--out", "archive"]))

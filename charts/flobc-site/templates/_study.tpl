@@ -26,19 +26,32 @@ kind: Pod
       restartPolicy: Always # a sidecar: it stops after the ledger, and does not keep the pod alive
       image: {{ $studies.redis.image | quote }}
       # Half of the container's memory, because pages may be duplicated while Redis rewrites its append-only file.
+      # Each pod has its own random password, which only its two containers can read.
       command:
         - sh
         - -c
-        - >-
-          mkdir -p /study/work/redis && exec redis-server --bind 127.0.0.1 --dir /study/work/redis
-          --appendonly yes --appendfsync everysec --save "" --rdbcompression no
-          --maxmemory $((MEMORY_BYTES / 2)) --maxmemory-policy noeviction
+        - |
+          set -eu
+          test -s /redis/password || { read -r password </proc/sys/kernel/random/uuid; echo "$password" >/redis/password; }
+          read -r password </redis/password
+          mkdir -p /study/work/redis
+          exec redis-server - --bind 127.0.0.1 --dir /study/work/redis \
+              --appendonly yes --appendfsync everysec --save "" --rdbcompression no \
+              --maxmemory $((MEMORY_BYTES / 2)) --maxmemory-policy noeviction <<END
+          requirepass $password
+          END
+      startupProbe:
+        exec: {command: [sh, -c, test -s /redis/password]}
+        periodSeconds: 1
+        timeoutSeconds: 3
+        failureThreshold: 60
       env:
         - name: MEMORY_BYTES
           valueFrom: {resourceFieldRef: {resource: limits.memory}}
       securityContext: {{ toJson .Values.containerSecurityContext }}
       resources: {{ toJson $studies.redis.resources }}
-      volumeMounts: []
+      volumeMounts:
+        - {name: redis, mountPath: /redis}
   containers:
     - name: study
       {{- include "site.image" . | nindent 6 }}
@@ -47,6 +60,7 @@ kind: Pod
       {{- end }}
       env:
         - {name: FLOBC_REDIS, value: "127.0.0.1:6379"}
+        - {name: FLOBC_REDIS_PASSWORD_FILE, value: /redis/password}
         - {name: FLOBC_METRICS, value: "[::]:9100"}
         {{- /* Without a limit, the trainer would start a thread for each core of the machine. */}}
         {{- range $kind := list "limits" "requests" }}
@@ -65,6 +79,7 @@ kind: Pod
       volumeMounts:
         - {name: tmp, mountPath: /tmp}
         - {name: shm, mountPath: /dev/shm}
+        - {name: redis, mountPath: /redis, readOnly: true}
   volumes:
     - name: site
       persistentVolumeClaim: {claimName: {{ include "site.claim" . | quote }}}
@@ -72,4 +87,6 @@ kind: Pod
       emptyDir: {}
     - name: shm # processes share models here, and the default has only 64 MB
       emptyDir: {medium: Memory}
+    - name: redis
+      emptyDir: {medium: Memory, sizeLimit: 1Mi}
 {{- end -}}

@@ -23,6 +23,6 @@ metadata:
 rules:
   - {apiGroups: [""], resources: [configmaps], verbs: [patch], resourceNames: [{{ $name }}-{{ $queue }}]}
   - {apiGroups: [""], resources: [pods], verbs: [list]}
-  # Only the site's pod: a port-forward to a study's pod would reach its Redis.
+  # Only the site's pod: a port-forward to a study's pod would reach its nodes.
   - {apiGroups: [""], resources: [pods/portforward], verbs: [get, create], resourceNames: [{{ $name }}-0]}
 {{- end }}

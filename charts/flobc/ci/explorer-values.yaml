@@ -17,6 +17,8 @@ explorer:
       nginx.ingress.kubernetes.io/affinity: cookie
     host: chain.example.org
     tlsSecret: chain-example-org
+grpc:
+  tls: {explorer: north-flobc-grpc-certificate, ledger: north-flobc-grpc-certificate}  # a copy of the owner's Secret
 kafka: {mode: external}
 redis: {mode: external}
 networkPolicy:

@@ -12,6 +12,13 @@ ledgers:
 explorer: {enabled: false}
 kafka:
   mode: external
-  external: {address: "north-flobc-kafka.north.svc:9092"}
+  external:
+    address: north-flobc-kafka.north.svc:9092
+    security: sasl_plaintext
+    saslMechanism: PLAIN
+    trainer: {user: flobc, existingSecret: north-flobc-kafka-password}  # a copy of the owner's Secret
+    ledger: {user: flobc, existingSecret: north-flobc-kafka-password}  # for helm test
+grpc:
+  tls: {trainer: north-flobc-grpc-certificate, ledger: north-flobc-grpc-certificate}  # a copy too
 redis:
   mode: external

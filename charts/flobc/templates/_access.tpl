@@ -1,5 +1,34 @@
 {{/* How a role logs in at Kafka, at Redis and at other services. Each Secret is mounted at /secrets/PLACE. */}}
 
+{{/* The names of the Secrets that the Job in secrets.yaml generates for this release, by their place. Returns YAML. */}}
+{{- define "flobc.generatedSecrets" -}}
+{{- $name := include "flobc.name" . -}}
+{{- if eq .Values.kafka.mode "bundled" }}
+kafka: {{ $name }}-kafka-password
+{{- end }}
+{{- if eq .Values.redis.mode "bundled" }}
+redis: {{ $name }}-redis-password
+{{- end }}
+{{- if and .Values.explorer.enabled .Values.explorer.login }}
+explorer: {{ $name }}-explorer-password
+{{- end }}
+{{- $serves := or (include "flobc.hasLedgers" .) (include "flobc.validators" . | int) -}}
+{{- if and $serves (not (values .Values.grpc.tls | join "")) }}
+grpc: {{ $name }}-grpc-certificate
+{{- end }}
+{{- end -}}
+
+{{/* A role's Secret for mutual TLS and the values of its CA, as YAML; nothing without TLS. Takes root and role. */}}
+{{- define "flobc.grpcLogin" -}}
+{{- $grpc := .root.Values.grpc -}}
+{{- $generated := (include "flobc.generatedSecrets" .root | fromYaml).grpc -}}
+{{- if get $grpc.tls .role -}}
+{{- dict "existingSecret" (get $grpc.tls .role) "ca" $grpc.ca | toYaml -}}
+{{- else if and $generated (hasKey $grpc.tls .role) -}}
+{{- dict "existingSecret" $generated "ca" (dict "key" "ca.crt") | toYaml -}}
+{{- end -}}
+{{- end -}}
+
 {{/* The variable with the file of a server's CA; nothing if the system's CAs apply. Takes server, ca: its values, and
      secret: the role's own Secret. */}}
 {{- define "flobc.caVariable" -}}
@@ -10,17 +39,23 @@
 
 {{/* A role's certificate for mutual TLS between services. Takes root and role. */}}
 {{- define "flobc.grpcAccess" -}}
-{{- with get .root.Values.grpc.tls .role }}
-{{- include "flobc.caVariable" (dict "server" "grpc" "ca" $.root.Values.grpc.ca "secret" .) }}
+{{- with include "flobc.grpcLogin" . | fromYaml }}
+{{- include "flobc.caVariable" (dict "server" "grpc" "ca" .ca "secret" .existingSecret) }}
 - {name: FLOBC_GRPC_CERTIFICATE, value: /secrets/grpc/tls.crt}
 - {name: FLOBC_GRPC_KEY, value: /secrets/grpc/tls.key}
 {{- end }}
 {{- end -}}
 
-{{/* A role's settings for an external Kafka. Their values may contain $(FLOBC_INDEX). Takes root and role. */}}
+{{/* A role's settings for Kafka. Their values may contain $(FLOBC_INDEX). Takes root and role. */}}
 {{- define "flobc.kafkaAccess" -}}
 {{- $kafka := .root.Values.kafka.external -}}
 {{- $own := get $kafka .role -}}
+{{- if eq .root.Values.kafka.mode "bundled" }}
+- {name: FLOBC_KAFKA_SECURITY, value: sasl_plaintext}
+- {name: FLOBC_KAFKA_SASL_MECHANISM, value: PLAIN}
+- {name: FLOBC_KAFKA_USER, value: flobc}
+- {name: FLOBC_KAFKA_PASSWORD_FILE, value: /secrets/kafka/password}
+{{- end }}
 {{- with $kafka.topicPrefix }}
 - {name: FLOBC_KAFKA_TOPIC_PREFIX, value: {{ . | quote }}}
 {{- end }}
@@ -66,7 +101,7 @@
 {{- with $redis.user }}
 - {name: FLOBC_REDIS_USER, value: {{ . | quote }}}
 {{- end }}
-{{- if and $redis.existingSecret $redis.password }}
+{{- if or (eq .Values.redis.mode "bundled") (and $redis.existingSecret $redis.password) }}
 - {name: FLOBC_REDIS_PASSWORD_FILE, value: /secrets/redis/password}
 {{- end }}
 {{- if $redis.sentinel.password }}
@@ -93,10 +128,14 @@
 {{- if eq .role "ledger" -}}
 {{- $_ := set $logins "redis" $values.redis.external -}}
 {{- end -}}
-{{- with get $values.grpc.tls .role -}}
-{{- $_ := set $logins "grpc" (dict "existingSecret" . "ca" $values.grpc.ca) -}}
+{{- $_ := set $logins "grpc" (include "flobc.grpcLogin" . | fromYaml) -}}
+{{- $holders := dict "kafka" (list "kafka" "trainer" "validator" "ledger") "redis" (list "redis" "ledger") "explorer" (list "explorer") -}}
+{{- range $place, $secret := include "flobc.generatedSecrets" .root | fromYaml -}}
+{{- if has $.role (get $holders $place | default list) -}}
+{{- $_ := set $logins $place (dict "existingSecret" $secret) -}}
 {{- end -}}
-{{- range $server := .servers | default (list "kafka" "redis" "grpc") -}}
+{{- end -}}
+{{- range $server := .servers | default (list "kafka" "redis" "grpc" "explorer") -}}
 {{- $login := get $logins $server | default dict -}}
 {{- with $login.existingSecret }}
 {{ $server }}:

@@ -194,7 +194,7 @@
 {{- range $role, $pod := pick .Values "trainers" "validators" "ledgers" "explorer" -}}
 {{- $names := list "addresses" "chain" "code" "data" "data-sets" "invitation" "keys" "scripts" "shared-memory" "tmp" -}}
 {{- $paths := list "/addresses" "/app" "/chain" "/data" "/data-sets" "/dev/shm" "/tmp" -}}
-{{- range list "grpc" "grpc-ca" "kafka" "kafka-ca" "kafka-token" "kafka-token-ca" "redis" "redis-ca" -}}
+{{- range list "explorer" "grpc" "grpc-ca" "kafka" "kafka-ca" "kafka-token" "kafka-token-ca" "redis" "redis-ca" -}}
 {{- $names = append $names (printf "secret-%s" .) -}}
 {{- $paths = append $paths (printf "/secrets/%s" .) -}}
 {{- end -}}

@@ -53,6 +53,7 @@
 - {from: reconfiguration, to: kubernetes}
 - {from: genesis, to: kubernetes}
 - {from: scale, to: kubernetes}
+- {from: secrets, to: kubernetes}
 - {from: prometheus, to: kubernetes}
 - {from: trainer, to: proxy}
 {{- if include "flobc.hasSeveralBrokers" . }}

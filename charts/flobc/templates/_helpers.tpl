@@ -49,7 +49,7 @@ flobc-{{ .role }}:{{ $image.tag | default .root.Chart.AppVersion }}
 {{- /* They run the validators' image, and one of them binds the first validator's volume to its node or zone. */ -}}
 {{- $options = pick $values.validators "nodeSelector" "tolerations" "priorityClassName" "runtimeClassName" -}}
 {{- $options = merge $options (dict "affinity" (pick $values.validators.affinity "nodeAffinity")) $values.jobs -}}
-{{- else if has .role (list "check" "scale" "test") -}}
+{{- else if has .role (list "check" "scale" "secrets" "test") -}}
 {{- $options = $values.jobs -}}
 {{- else if eq .role "ledger" -}}
 {{- $options = merge (deepCopy $options) (pick $values.archive "serviceAccount") -}}

@@ -10,6 +10,9 @@ reconfiguration: pre-upgrade,pre-rollback,post-upgrade,post-rollback
 {{- if include "flobc.checkedRoles" . | fromYamlArray }}
 check: pre-upgrade,pre-rollback
 {{- end }}
+{{- if include "flobc.generatedSecrets" . }}
+secrets: pre-install,pre-upgrade,pre-rollback
+{{- end }}
 {{- if eq .Values.scaling "external" }}
 scale: post-install,post-upgrade,post-rollback
 {{- end }}
@@ -72,6 +75,7 @@ rules:
 {{- $volume := first (include "flobc.dataVolume" (dict "root" . "group" (first $values.data.parties)) | fromYamlArray) -}}
 {{- $_ := set $needed "PersistentVolumeClaim" (list (($volume).persistentVolumeClaim).claimName) -}}
 {{- end -}}
+{{- $secrets = concat $secrets (include "flobc.generatedSecrets" . | fromYaml | values) -}}
 {{- $hooks := include "flobc.hookRoles" . | fromYaml -}}
 {{- range include "flobc.extraObjects" . | fromYamlArray -}}
 {{- $names := get $needed .kind | default list -}}
@@ -85,7 +89,7 @@ rules:
 {{- $phase := get $notes "argocd.argoproj.io/hook" | default (get $notes "helm.sh/hook") -}}
 {{- $weight := get $notes "argocd.argoproj.io/sync-wave" | default (get $notes "helm.sh/hook-weight") | int -}}
 {{- $isEarly := and (regexMatch "PreSync|pre-install" $phase) (lt $weight -5) -}}
-{{- if and (or $hooks.genesis $hooks.check) (has $name $names) -}}
+{{- if and (or $hooks.genesis $hooks.check $hooks.secrets) (has $name $names) -}}
 {{- if eq .kind "PersistentVolumeClaim" -}}
 {{- fail (printf "extraObjects contains the volume claim %s, but the genesis Job reads it before Helm creates such objects; create and fill the claim before the install." $name) -}}
 {{- else if not $isEarly -}}

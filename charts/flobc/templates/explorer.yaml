@@ -52,6 +52,9 @@ spec:
             - {name: FLOBC_DATA, value: /tmp/index} # survives a restart of the container
             - {name: FLOBC_LOG_LEVEL, value: {{ .Values.logLevel | quote }}}
             - {name: OMP_NUM_THREADS, value: "1"}
+            {{- if $own.login }}
+            - {name: FLOBC_WEB_PASSWORD_FILE, value: /secrets/explorer/password}
+            {{- end }}
             {{- include "flobc.grpcAccess" $ids | nindent 12 }}
             {{- with $own.extraEnv }}
             {{- toYaml . | nindent 12 }}

@@ -31,7 +31,12 @@ data:
     listeners=PLAINTEXT://:9092,CONTROLLER://localhost:9093
     {{- end }}
     controller.listener.names=CONTROLLER
-    listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT
+    # Both listeners demand the password. They keep their names, which the metadata log has stored.
+    listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:SASL_PLAINTEXT
+    inter.broker.listener.name=PLAINTEXT
+    sasl.enabled.mechanisms=PLAIN
+    sasl.mechanism.inter.broker.protocol=PLAIN
+    sasl.mechanism.controller.protocol=PLAIN
     log.dirs=/kafka/data
     default.replication.factor={{ $replicas }}
     min.insync.replicas={{ $inSync }}
@@ -55,8 +60,17 @@ data:
   start.sh: |
     set -eu
     host={{ $name }}-$FLOBC_INDEX.{{ $domain }}
+    password=$(cat /secrets/kafka/password)
+    login="org.apache.kafka.common.security.plain.PlainLoginModule required username=\"flobc\" password=\"$password\""
+    # For Kafka's tools in this pod: --command-config /tmp/client.properties
+    for setting in security.protocol=SASL_PLAINTEXT sasl.mechanism=PLAIN "sasl.jaas.config=$login;"; do
+        echo "$setting"
+    done >/tmp/client.properties
     {
         cat /config/server.properties
+        for listener in plaintext controller; do
+            echo "listener.name.$listener.plain.sasl.jaas.config=$login user_flobc=\"$password\";"
+        done
         echo "node.id=$((FLOBC_INDEX + 1))"
         echo "advertised.listeners=PLAINTEXT://$host:9092,CONTROLLER://{{ ternary "$host" "localhost" $isReplicated }}:9093"
     } >/tmp/server.properties
@@ -64,6 +78,7 @@ data:
         # Under the chart 1.0.0, the runtime left an empty folder of root here, as the mount point of the image's volume.
         rmdir /kafka/data 2>/dev/null || true
         echo {{ $replicas }} >/kafka/replicas
+        : >/kafka/has-password
         java -XX:TieredStopAtLevel=1 -cp '/opt/kafka/libs/*' kafka.tools.StorageTool format {{ if not $isReplicated }}--standalone {{ end }}--ignore-formatted \
             -t {{ $cluster }} -c /tmp/server.properties
     fi
@@ -73,9 +88,25 @@ data:
         echo "This volume belongs to a Kafka with kafka.bundled.replicas=$replicas; restore that value." >&2
         exit 2
     fi
+    {{- if $isReplicated }}
+    if [ ! -e /kafka/has-password ]; then
+        : >/tmp/gets-password
+        : >/kafka/has-password
+    fi
+    {{- end }}
     exec java -Xms{{ .Values.kafka.bundled.heap }} -Xmx{{ .Values.kafka.bundled.heap }} -XX:+UseSerialGC -XX:+ExitOnOutOfMemoryError \
         -Dlog4j2.configurationFile=/config/log4j2.properties \
         -cp '/opt/kafka/libs/*' kafka.Kafka /tmp/server.properties
+  {{- if $isReplicated }}
+  # The first broker that an upgrade gives a password cannot open its port before a second one has it too. Until then it
+  # passes for ready, or Kubernetes would never replace the second one.
+  probe.sh: |
+    if cat /proc/net/tcp /proc/net/tcp6 2>/dev/null | grep -q ':2384 0*:0000 0A'; then # listens at 9092
+        : >/tmp/has-listened
+    else
+        test -e /tmp/gets-password && test ! -e /tmp/has-listened
+    fi
+  {{- end }}
 ---
 apiVersion: v1
 kind: Service
@@ -120,16 +151,20 @@ spec:
             {{- if $isReplicated }}
             - {name: controller, containerPort: 9093}
             {{- end }}
+          {{- $probe := ternary "exec: {command: [sh, /config/probe.sh]}" "tcpSocket: {port: kafka}" $isReplicated }}
           startupProbe:
-            tcpSocket: {port: kafka}
+            {{ $probe }}
+            timeoutSeconds: 3
             periodSeconds: 2
             failureThreshold: 900 # after a crash, a broker first checks its newest log segments
           livenessProbe:
-            tcpSocket: {port: kafka}
+            {{ $probe }}
+            timeoutSeconds: 3
             periodSeconds: 10
             failureThreshold: 6
           readinessProbe:
-            tcpSocket: {port: kafka}
+            {{ $probe }}
+            timeoutSeconds: 3
             periodSeconds: 5
           securityContext: {{- toYaml $.Values.containerSecurityContext | nindent 12 }}
           resources: {{- toYaml .Values.kafka.bundled.resources | nindent 12 }}
@@ -138,11 +173,13 @@ spec:
             - {name: data, mountPath: /kafka}
             - {name: config, mountPath: /config, readOnly: true}
             - {name: tmp, mountPath: /tmp}
+            {{- include "flobc.accessMounts" $ids | nindent 12 }}
       volumes:
         - name: config
           configMap: {name: {{ $name | quote }}}
         - name: tmp
           emptyDir: {}
+        {{- include "flobc.accessVolumes" $ids | nindent 8 }}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain} # the chain depends on this log
   volumeClaimTemplates:
     {{- $bundled := .Values.kafka.bundled }}

@@ -29,13 +29,17 @@ spec:
         - name: redis
           image: {{ .Values.redis.bundled.image | quote }}
           # Half of the container's memory, because pages may be duplicated while Redis rewrites its append-only file.
-          # protected-mode would refuse other pods; the NetworkPolicy restricts access instead.
+          # The password comes on the standard input, because every user of the node can read a command line.
           command:
             - sh
             - -c
-            - >-
-              exec redis-server --dir /data --appendonly yes --appendfsync everysec --save "" --rdbcompression no
-              --maxmemory $((MEMORY_BYTES / 2)) --maxmemory-policy noeviction --protected-mode no
+            - |
+              set -eu
+              read -r password </secrets/redis/password || test -n "$password"
+              exec redis-server - --dir /data --appendonly yes --appendfsync everysec --save "" --rdbcompression no \
+                  --maxmemory $((MEMORY_BYTES / 2)) --maxmemory-policy noeviction <<END
+              requirepass $password
+              END
           env:
             - name: MEMORY_BYTES
               valueFrom: {resourceFieldRef: {resource: limits.memory}}
@@ -47,13 +51,16 @@ spec:
             periodSeconds: 10
             failureThreshold: 6
           readinessProbe:
-            exec: {command: [sh, -c, 'test "$(redis-cli ping)" = PONG']}
+            exec:
+              command: [sh, -c, 'read -r REDISCLI_AUTH </secrets/redis/password; export REDISCLI_AUTH; test "$(redis-cli ping)" = PONG']
             periodSeconds: 5
             timeoutSeconds: 3
           securityContext: {{- toYaml $.Values.containerSecurityContext | nindent 12 }}
           resources: {{- toYaml .Values.redis.bundled.resources | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /data}
+            {{- include "flobc.accessMounts" $ids | nindent 12 }}
+      volumes: {{- include "flobc.accessVolumes" $ids | nindent 8 }}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   volumeClaimTemplates:
     {{- $bundled := .Values.redis.bundled }}

@@ -22,6 +22,7 @@ from flobc.version import __version__
 JOBS = {
     "prepare-genesis": "genesis:prepare_genesis",
     "publish-genesis": "genesis:publish_genesis",
+    "generate-secrets": "secret_generation:generate_secrets",
     "check-genesis": "upgrade_check:check_genesis",
     "copy-first-model": "first_model:copy_first_model",
     "create-keys": "keys:create_keys",

@@ -33,7 +33,7 @@ from flobc.learning.data.partitioning import BY_SITE
 from flobc.learning.task_api.common_examples import FILE_NAME
 from flobc.learning.user_code.task_code import validate_same_code
 from flobc.ops.capacity import parse_capacity
-from flobc.ops.k8s_jobs.connection import open_namespace
+from flobc.ops.k8s_jobs.connection import open_namespace, read_labels
 from flobc.ops.k8s_jobs.data_division import divide_data
 from flobc.ops.k8s_jobs.release_values import FIXED, ReleaseValues, read_release_values
 from flobc.ops.k8s_jobs.upgrade_check import require_supported
@@ -64,7 +64,7 @@ def prepare_genesis(options: Sequence[str]) -> None:
     Raises:
         FlobcError: If the values are refused, or Kubernetes fails.
     """
-    client = open_namespace(_read_labels())
+    client = open_namespace(read_labels())
     values = read_release_values()
     chain = client.find("configmaps", os.environ["CHAIN"])
     if chain is not None:
@@ -93,7 +93,7 @@ def publish_genesis(options: Sequence[str]) -> None:
     Raises:
         FlobcError: If the values are refused, the volume belongs to another chain, or Kubernetes fails.
     """
-    client = open_namespace(_read_labels())
+    client = open_namespace(read_labels())
     if client.find("configmaps", os.environ["CHAIN"]) is not None:
         print("the chain exists already")
         return
@@ -138,12 +138,6 @@ def _copy_first_vectors(genesis: Genesis, source: Path, target: Path) -> None:
             f"Cannot copy the first model to the first validator's volume ({error.strerror}); check its free space "
             "and its owner."
         ) from error
-
-
-def _read_labels() -> dict[str, str]:
-    labels = {"app.kubernetes.io/name": "flobc", "app.kubernetes.io/instance": os.environ["INSTANCE"]}
-    common: dict[str, str] = json.loads(os.environ.get("COMMON_LABELS", "{}"))
-    return labels | common
 
 
 def _check_upgrade(client: NamespaceClient, chain: StoredObject, values: ReleaseValues) -> None:

@@ -20,13 +20,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
+from flobc.adapters.grpc import is_serving
 from flobc.adapters.grpc.ledger_client import LedgerClient
-from flobc.adapters.kafka import KafkaTopic
+from flobc.adapters.kafka import KafkaSettings, KafkaTopic
+from flobc.adapters.kafka.connection import BUNDLED_USER
 from flobc.adapters.kubernetes.namespace import NamespaceClient
 from flobc.chain.block_checks import read_certified_state
 from flobc.chain.reconfiguration import Changes, build_plan, send_approvals, wait_for_plan
 from flobc.chain.run_directory import load_genesis
-from flobc.errors import TransientError, UsageError
+from flobc.errors import FlobcError, TransientError, UsageError
 from flobc.learning.task_api.train_settings import decode_budget, decode_train_settings
 from flobc.ops.k8s_jobs.connection import open_namespace
 from flobc.ops.k8s_jobs.genesis import FIRST_OPTIONS, OPTIONS, ROUNDS, create_chain, require_keys, write_private
@@ -83,7 +85,7 @@ def _approve(client: NamespaceClient, options: Sequence[str]) -> None:
     read_release_values().require_same_chain(os.environ["CHAIN"], chain.annotations)
 
     genesis = decode(Genesis, chain.entries["genesis"])
-    with tempfile.TemporaryDirectory() as folder, closing(_open_ledger()) as ledger:
+    with tempfile.TemporaryDirectory() as folder, closing(_open_running_ledger()) as ledger:
         new_rules = None
         changes_rules = any(_omit_validators(text.split(" ")) != _omit_validators(options) for text in earlier_options)
         if changes_rules:
@@ -166,7 +168,7 @@ class _Upgrade:
         options_text = " ".join(self.options)
         keys, new_key_files = _load_keys(self.client, _count_validators(options_text), folder)
 
-        with KafkaTopic(find_kafka(os.environ["FLOBC_KAFKA"], "reconfigure"), get_topic_names(genesis).log) as log:
+        with _open_running_log(genesis) as log:
             if NEXT_PLAN in self.annotations:
                 timeout_s = math.inf if self.deletes_pods else SETTLE_S
                 state = _withdraw(genesis, self.ledger, log, state, list(keys.values()), timeout_s)
@@ -243,6 +245,25 @@ def _open_ledger() -> LedgerClient:
     if not addresses:
         raise UsageError("The chain can change only while a ledger runs; raise ledgers.replicas first.")
     return LedgerClient(addresses, find_tls())
+
+
+def _open_running_ledger() -> LedgerClient:
+    """Like ``_open_ledger``, before an upgrade. The ledgers may get their certificate only with that upgrade."""
+    addresses = split_addresses(os.environ["LEDGERS"])
+    return LedgerClient(addresses) if any(map(is_serving, addresses)) else _open_ledger()
+
+
+def _open_running_log(genesis: Genesis) -> KafkaTopic:
+    """Return the chain's log before an upgrade. A bundled Kafka may get its password only with that upgrade."""
+    settings = find_kafka(os.environ["FLOBC_KAFKA"], "reconfigure")
+    name = get_topic_names(genesis).log
+    try:
+        return KafkaTopic(settings, name)
+    except FlobcError:
+        if settings.sasl_username == BUNDLED_USER:
+            with suppress(FlobcError):
+                return KafkaTopic(KafkaSettings(settings.address, settings.client_id), name)
+        raise
 
 
 def _read_state(genesis: Genesis, ledger: LedgerClient) -> ChainState:

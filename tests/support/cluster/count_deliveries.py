@@ -1,6 +1,6 @@
 """Counts beside a release what became of each of its updates: a line of JSON every few seconds, until it is ended.
 
-Usage, in a pod with a ledger's image: python count_deliveries.py GENESIS LEDGER KAFKA
+Usage, in a pod with a ledger's image and the release's Secrets: python count_deliveries.py GENESIS LEDGER KAFKA
 
 It ends with an error when a block does not follow the one before, or decides what another one did (ROUND-12).
 """
@@ -11,6 +11,7 @@ import threading
 import time
 from pathlib import Path
 
+from flobc.adapters.grpc import TlsSettings
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic
 from flobc.chain.genesis_file import load_genesis_file
@@ -28,7 +29,7 @@ class Follower:
     """Takes in every block as ledgers tell it, and asks again while none answers."""
 
     def __init__(self, ledger: str, book: DecisionLog) -> None:
-        self._client = LedgerClient((ledger,), None)
+        self._client = LedgerClient((ledger,), TlsSettings.from_folder(Path("/secrets/grpc")))
         self._book = book
         self._head = b""
         self.failure: FlobcError | None = None
@@ -58,7 +59,8 @@ def main(genesis: str, ledger: str, kafka: str) -> None:
     chain = load_genesis_file(Path(genesis))
     book = DecisionLog(chain)
     follower = Follower(ledger, book)
-    topic = KafkaTopic(KafkaSettings(kafka, "deliveries"), get_topic_names(chain).updates)
+    settings = KafkaSettings(kafka, "deliveries").with_bundled_login(Path("/secrets/kafka/password").read_text())
+    topic = KafkaTopic(settings, get_topic_names(chain).updates)
     with DeliveryCheck(topic, lambda: book.height, from_start=True) as deliveries:
         while True:
             time.sleep(REPORT_S)

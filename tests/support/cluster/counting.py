@@ -23,10 +23,13 @@ class Counting:
         command = ["python", f"/program/{_PROGRAM.name}", "/chain/genesis"]
         command += [f"{host}-ledger.{zone}:7000", f"{host}-kafka.{zone}:9092"]
         mounts = [{"name": name, "mountPath": f"/{name}"} for name in ("program", "chain")]
+        secrets = {"kafka": f"{host}-kafka-password", "grpc": f"{host}-grpc-certificate"}
+        mounts += [{"name": name, "mountPath": f"/secrets/{name}"} for name in secrets]
         image = release.kubectl("get", f"deployment/{host}-ledger", "--output", "jsonpath={..containers[0].image}")
         container = {"name": NAME, "image": image, "command": command, "volumeMounts": mounts}
         maps = {"program": NAME, "chain": f"{release.name}-chain"}
         volumes = [{"name": name, "configMap": {"name": actual}} for name, actual in maps.items()]
+        volumes += [{"name": name, "secret": {"secretName": actual}} for name, actual in secrets.items()]
         pod = {
             "apiVersion": "v1",
             "kind": "Pod",

@@ -1,5 +1,6 @@
 """A release of the chart on a real cluster that tests may hurt, and see what becomes of its chain."""
 
+import base64
 import contextlib
 import json
 import os
@@ -11,11 +12,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
 
-from flobc.adapters.grpc import Timeouts
+from flobc.adapters.grpc import Timeouts, TlsSettings
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.errors import TransientError
 from flobc.protocol.blocks import Block
@@ -47,6 +49,7 @@ class Release:
         self.defaults: dict[str, Any] = {"rest": False}  # most tests expect further blocks at any time
         self._helm = helm
         self._ledger_host = ""
+        self._tls_folder: TemporaryDirectory[str] | None = None
         self._in = ("--namespace", namespace)
 
     def install(self, folder: Path, values: dict[str, Any], *options: str) -> None:
@@ -90,6 +93,7 @@ class Release:
 
     def uninstall(self) -> str:
         self._ledger_host = ""
+        self._tls_folder = None
         return self.cluster.helm("uninstall", self.release, *self._in, program=self._helm)
 
     def kubectl(self, *arguments: str, timeout_s: float = 120, check: bool = True) -> str:
@@ -100,6 +104,30 @@ class Release:
         command = (",".join(kinds), *self._in, "--selector", f"app.kubernetes.io/instance={self.release}")
         actual: list[dict[str, Any]] = self.cluster.read(*command)["items"]
         return actual
+
+    def read_secret(self, suffix: str) -> dict[str, str]:
+        """The entries of the Secret NAME-SUFFIX; none if it does not exist."""
+        printed = self.kubectl("get", "secret", f"{self.name}-{suffix}", "--ignore-not-found", "--output", "json")
+        entries = json.loads(printed)["data"] if printed else {}
+        return {key: base64.b64decode(value).decode() for key, value in entries.items()}
+
+    def find_tls(self) -> TlsSettings | None:
+        """A copy of the release's generated certificate, once it has one."""
+        if self._tls_folder is None:
+            if not (files := self.read_secret("grpc-certificate")):
+                return None
+            self._tls_folder = TemporaryDirectory()
+            for name, text in files.items():
+                Path(self._tls_folder.name, name).write_text(text)
+        return TlsSettings.from_folder(Path(self._tls_folder.name), f"{self.name}-ledger.{self.namespace}.svc")
+
+    def build_tls_variables(self) -> dict[str, str]:
+        """The variables with which a command is let in at the address of ``reach_ledger``."""
+        tls = self.find_tls()
+        if tls is None:
+            return {}
+        values = {"CA": tls.ca, "CERTIFICATE": tls.certificate, "KEY": tls.key, "SERVER_NAME": tls.server_name}
+        return {f"FLOBC_GRPC_{name}": str(value) for name, value in values.items()}
 
     def list_ready(self, role: str) -> dict[str, str]:
         """The role's pods that are ready and not about to end, by name, with their numbers."""
@@ -159,7 +187,10 @@ class Release:
 
     def ask(self, question: Callable[[LedgerClient], Any]) -> Any:
         """Ask one ledger. Raises TransientError or RuntimeError when none answers."""
-        with self.reach_ledger() as address, contextlib.closing(LedgerClient((address,), None, _PATIENCE)) as client:
+        with (
+            self.reach_ledger() as address,
+            contextlib.closing(LedgerClient((address,), self.find_tls(), _PATIENCE)) as client,
+        ):
             return question(client)
 
     @contextmanager
@@ -191,7 +222,8 @@ class Release:
         """What ``flobc verify`` says of the chain; a chain that does not hold is a failed test."""
         with self.reach_ledger() as address:
             command = [sys.executable, "-m", "flobc.cli.main", "verify", address, *options, "--json"]
-            run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+            environment = os.environ | self.build_tls_variables()
+            run = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
         assert run.returncode == 0, run.stderr
         report: dict[str, Any] = json.loads(run.stdout)
         return report

@@ -36,7 +36,7 @@ VERSIONS = ("1.28", "1.33", "1.37")
 MONITORING = "monitoring.coreos.com/v1"
 ADMISSION = "ValidatingAdmissionPolicy"
 KEEP = {"helm.sh/resource-policy": "keep"}
-USE_KUBERNETES = {"genesis", "reconfiguration", "scale", "prometheus"}
+USE_KUBERNETES = {"genesis", "reconfiguration", "scale", "secrets", "prometheus"}
 
 every_example = pytest.mark.parametrize("example", EXAMPLES)
 
@@ -179,12 +179,13 @@ def test_every_service_is_probed_and_has_time_to_end(example: str) -> None:
         assert pod["terminationGracePeriodSeconds"] >= min_s, name
 
 
-def test_what_serves_grpc_is_probed_by_grpc_unless_it_asks_for_certificates() -> None:
+def test_what_serves_grpc_is_probed_without_a_certificate() -> None:
     for example in ("default", "secured"):
         for name, labels, pod in list_pods(render_example(example)):
             if labels["app.kubernetes.io/component"] in ("validator", "ledger"):
                 probes = [pod["containers"][0][f"{kind}Probe"] for kind in ("startup", "liveness", "readiness")]
-                assert all("grpc" in probe for probe in probes) is (example == "default"), name
+                assert not any("grpc" in probe for probe in probes), name
+                assert probes[-1]["httpGet"] == {"port": "metrics", "path": "/ready"}, name
 
 
 @every_example

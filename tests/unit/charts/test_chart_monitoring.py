@@ -12,6 +12,7 @@ import pytest
 from flobc.adapters.detached_processes import is_port_open
 from flobc.adapters.redis.client import RedisClient
 from flobc.adapters.redis.settings import RedisSettings
+from flobc.errors import UsageError
 from flobc.ops.local.free_ports import find_free_port
 from flobc.runtime.disk_usage import measure_redis
 from tests.support.chart import Item, find, get_pod, list_names, render, render_example, render_files, yaml
@@ -105,7 +106,6 @@ def test_the_notes_say_how_to_open_grafana_and_prometheus() -> None:
         assert f"r1-flobc-{role}" in services
         assert f"kubectl -n prod port-forward service/r1-flobc-{role} {port}\n" in notes
     assert "WARNING" not in notes
-    assert "have no login" in render_files(values | {"networkPolicy": {"enabled": False}})["NOTES.txt"]
     assert "grafana" not in render_files({})["NOTES.txt"]
 
 
@@ -115,11 +115,15 @@ def test_the_bundled_redis_tells_its_limit_to_dashboards_and_alerts(tmp_path: Pa
         pytest.skip(describe_missing("redis-server"))
     port = find_free_port("127.0.0.1")
     (container,) = get_pod(render({}), "r1-flobc-redis")["containers"]
-    command = " ".join(container["command"][2].split()).replace("--dir /data", f"--dir {tmp_path} --port {port}")
+    (tmp_path / "password").write_text("generated")
+    command = container["command"][2].replace("--dir /data", f"--dir {tmp_path} --bind 127.0.0.1 --port {port}")
+    command = command.replace("/secrets/redis", str(tmp_path))
     server = subprocess.Popen(["sh", "-c", command], env={**os.environ, "MEMORY_BYTES": str(MEMORY_BYTES)})
-    client = RedisClient(RedisSettings("test", port=port))
+    client = RedisClient(RedisSettings("test", port=port, password="generated"))
     try:
         wait_until(lambda: is_port_open("127.0.0.1", port))
+        with pytest.raises(UsageError, match="refuses"):
+            RedisClient(RedisSettings("test", port=port)).call("GET", "test-0")
         for number in range(60):
             client.call("SET", f"test-{number}", bytes(500_000))
         usage = measure_redis(client.get_info())

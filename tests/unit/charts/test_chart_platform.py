@@ -79,7 +79,7 @@ def list_templates(items: list[Item]) -> Iterator[Item]:
             yield template
 
 
-@pytest.mark.parametrize(("chart", "roles"), [("flobc", 13), ("flobc-site", 3)])
+@pytest.mark.parametrize(("chart", "roles"), [("flobc", 14), ("flobc-site", 3)])
 def test_every_pod_gets_the_values_for_all_pods(chart: str, roles: int) -> None:
     templates = list(list_templates(render_all(chart)))
     assert len({template["metadata"]["labels"][ROLE] for template in templates}) == roles
@@ -282,7 +282,7 @@ def test_the_token_of_a_service_account_replaces_all_secrets() -> None:
     pod = get_pod(items, "r1-flobc-ledger")
     environment = get_environment(pod)
     assert not {"FLOBC_KAFKA_USER", "FLOBC_KAFKA_PASSWORD_FILE", "FLOBC_KAFKA_CA"} & environment.keys()
-    (volume,) = [volume for volume in pod["volumes"] if volume["name"].startswith("secret-")]
+    (volume,) = [volume for volume in pod["volumes"] if volume["name"].startswith("secret-kafka")]
     (mount,) = [mount for mount in pod["containers"][0]["volumeMounts"] if mount["name"] == volume["name"]]
     token = volume["projected"]["sources"][0]["serviceAccountToken"]
     assert (token["audience"], f"{mount['mountPath']}/{token['path']}") == (

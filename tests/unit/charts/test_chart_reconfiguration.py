@@ -80,11 +80,9 @@ def test_approvals_are_sent_with_a_validators_access_to_kafka() -> None:
 
 def test_a_release_that_did_not_create_its_chain_approves_nothing() -> None:
     genesis = {"create": False, "existingConfigMap": "chain", "invitation": {"existingSecret": "invitation"}}
-    for items in (
-        render({"genesis": genesis, "validators": {"existingKeysSecret": "keys"}, "data": {"shards": 2}}),
-        render_example("invited"),
-    ):
-        assert list_names(items, "Job") == {"r1-flobc-check-0"}
+    items = render({"genesis": genesis, "validators": {"existingKeysSecret": "keys"}, "data": {"shards": 2}})
+    assert list_names(items, "Job") == {"r1-flobc-check-0", "r1-flobc-secrets"}
+    assert list_names(render_example("invited"), "Job") == {"r1-flobc-check-0"}
 
 
 def test_a_release_that_did_not_create_its_chain_checks_it_before_an_upgrade(tmp_path, capsys) -> None:
@@ -114,7 +112,7 @@ def test_an_upgrade_also_checks_the_images_beside_that_of_a_task() -> None:
 def test_a_job_that_refuses_is_not_tried_again() -> None:
     """It ends with 2, and says what has to change."""
     jobs = [item for item in render({}) if item["kind"] == "Job"]
-    assert len(jobs) == 4
+    assert len(jobs) == 5
     for job in jobs:
         (rule,) = job["spec"]["podFailurePolicy"]["rules"]
         pod = job["spec"]["template"]["spec"]
@@ -165,7 +163,7 @@ def test_without_helm_only_the_job_removes_validators_and_jobs_can_run_again() -
     labels = find(items, "StatefulSet", "r1-flobc-validator")["metadata"]["labels"]
     assert policy["matchConstraints"]["objectSelector"]["matchLabels"].items() <= labels.items()
     assert get_environment(get_pod(items, "r1-flobc-approve"))["SCALE_DOWN"] == '{"r1-flobc-validator":2}'
-    assert [item["spec"]["ttlSecondsAfterFinished"] for item in items if item["kind"] == "Job"] == [60] * 5
+    assert [item["spec"]["ttlSecondsAfterFinished"] for item in items if item["kind"] == "Job"] == [60] * 6
 
 
 def test_kustomize_needs_no_file_outside_its_folder() -> None:

@@ -220,7 +220,8 @@ def test_a_party_may_run_an_explorer_and_nothing_else() -> None:
     items = render_example("explorer")
     assert list_names(items, "Deployment") == {"r1-flobc-explorer"}
     assert not list_names(items, "StatefulSet") | list_names(items, "Secret")
-    assert list_names(items, "Job") == {"r1-flobc-check-0"}
+    assert list_names(items, "Job") == {"r1-flobc-check-0", "r1-flobc-secrets"}
+    assert get_pod(items, "r1-flobc-secrets")["containers"][0]["args"] == ["r1-flobc-explorer-password"]
     assert list_names(items, "Pod") == {"r1-flobc-test-chain"}
     environment = get_environment(get_pod(items, "r1-flobc-explorer"))
     assert environment["FLOBC_LEDGERS"].split(",") == load_values("explorer")["ledgers"]["external"]

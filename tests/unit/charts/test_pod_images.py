@@ -16,7 +16,7 @@ from tests.support.images import IMAGES, Image
 from tests.support.site_chart import get_study_template, render_site
 
 DOCKERFILE = (ROOT / "services" / "Dockerfile").read_text()
-BUILTINS = {":", "[", "cd", "echo", "exit", "export", "kill", "set", "test", "trap", "true", "umask", "wait"}
+BUILTINS = {":", "[", "cd", "echo", "exit", "export", "kill", "read", "set", "test", "trap", "true", "umask", "wait"}
 BEFORE_A_COMMAND = {"!", "{", "}", "do", "done", "elif", "else", "exec", "fi", "if", "then", "until", "while"}
 SOURCES = (*EXAMPLES, "monitoring", "site", "skaffold")
 
@@ -100,6 +100,7 @@ def list_programs(command: list[str], files: dict[str, str]) -> set[str]:
 
 def list_called(script: str) -> set[str]:
     """The programs that a POSIX script calls."""
+    script = re.sub(r"(?s)<<END\n.*?\nEND", "", script)  # a here-document is no command
     script = re.sub(r"\$\(\(.*?\)\)|\\\n|(?<!\S)#.*|\d?>&\d", "", script)
     inner = re.compile(r"\$\(([^()]*)\)")
     called = {name for text in inner.findall(script) for name in list_called(text)}
