@@ -67,12 +67,14 @@ def test_slow_trainers_and_the_explorer_agree(tmp_path: Path, monkeypatch) -> No
     assert json.loads(explorer["FLOBC_EXPERIMENT"]) == described
 
 
-def test_all_trainers_of_a_group_s_pod_get_its_attack_and_slowdown(monkeypatch) -> None:
+def test_all_trainers_of_a_group_s_pod_get_its_attack_and_slowdown(monkeypatch, tmp_path: Path) -> None:
     group = {"name": "bad", "replicas": 1, "attack": "sign_flip:factor=3", "slowdown": 20}
     pod = get_pod(render({"trainers": {"groups": [group]}}), "r1-flobc-trainer-bad")
     assert pod["containers"][0]["command"] == ["python", "-m", experimental_trainer.__name__]
 
     environment = {name: value for name, value in get_environment(pod).items() if value is not None}
+    (tmp_path / "password").write_text("generated")
+    environment["FLOBC_KAFKA_PASSWORD_FILE"] = str(tmp_path / "password")  # in place of the mounted Secret
     trainers = wrap_trainers(environment | {"FLOBC_INDEX": "0", "FLOBC_SHARDS": "3"}, monkeypatch)
     assert {(trainer.maker.inner.attack.factor, trainer.maker.factor) for trainer in trainers} == {(3, 20)}
 
