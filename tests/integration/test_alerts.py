@@ -18,6 +18,8 @@ from flobc.adapters.grpc import Timeouts
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.redis.client import RedisClient
 from flobc.errors import FlobcError
+from flobc.ops.local import system as local_system
+from flobc.ops.local.system_secrets import build_access_variables
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.messages import Ready, RoundResult, UpdateHeader, encode_record, sign
 from tests.integration.test_dashboards import RULES, SERVED, publish_garbage
@@ -339,9 +341,9 @@ def start_a_validator_without_kafka(stage: Stage) -> Iterator[None]:
 def start_a_trainer_with_an_old_certificate(stage: Stage) -> Iterator[None]:
     tls = build_tls(build_authority(stage.moods.with_name("authority")), "trainer", days=2)
     stage.system.kill("trainer-0")
+    files = {f"GRPC_{name.upper()}": str(getattr(tls, name)) for name in ("ca", "certificate", "key")}
     with pytest.MonkeyPatch.context() as patch:
-        for name in ("ca", "certificate", "key"):
-            patch.setenv(f"FLOBC_GRPC_{name.upper()}", str(getattr(tls, name)))
+        patch.setattr(local_system, "build_access_variables", lambda *given: build_access_variables(*given) | files)
         stage.system.start("trainer-0")
     yield
     stage.system.kill("trainer-0")
