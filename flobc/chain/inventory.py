@@ -19,7 +19,7 @@ MISSING = "missing"
 _BOOKKEEPING = re.compile(
     r"""(.*/)?(
         [^./]+                                                  # no suffix, such as a log
-        | (nodes|kafka|redis|keys|data|initial|best|traces)/    # a system's folders, which are named as a whole
+        | (nodes|kafka|redis|keys|data|initial|best|traces|tls)/  # a system's folders, which are named as a whole
         | [^/]+\.(block|model|payload|state|step|seal|plan|key|log|end|sig)
         | (settings|task|encoding|masks|sites|site_nodes|shards|system|manifest|tests|secrets|study|flobc-results)\.json
         | names\.json                                           # of an earlier protocol version

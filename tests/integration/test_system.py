@@ -38,7 +38,9 @@ def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
         yield started
 
 
-def test_the_smallest_system_makes_a_chain_that_verifies_after_it_has_stopped(tmp_path: Path) -> None:
+def test_the_smallest_system_makes_a_chain_that_verifies_after_it_has_stopped(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Every service and server once. No deadline can pass, so the speed of the machine does not matter."""
     options = ("--task", "examples.numpy_task:task", "--trainers", "1", "--validators", "1", "--rounds", "2")
     system = WholeSystem(tmp_path / "chain", (*options, "--round-timeout", "3600s"), ledgers=1)
@@ -47,6 +49,8 @@ def test_the_smallest_system_makes_a_chain_that_verifies_after_it_has_stopped(tm
         ((_, head),) = system.read_heads()
     report = verify(system.root, full=True)  # from Kafka's files
     assert (report.head, report.recomputed) == (head, (1, 2))
+    assert main(["verify", str(system.root)]) == 0
+    assert "only in part" not in capsys.readouterr().out  # each of the system's folders is known
 
 
 @pytest.mark.slow

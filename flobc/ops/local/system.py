@@ -276,6 +276,7 @@ def _start_servers(root: Path, plan: SystemPlan, say: Say) -> SystemPlan:
 
     say("Kafka ...")
     kafka = ensure_server(get_server(root, "kafka"), start_own_kafka, plan.kafka)
+    register_system(root, dataclasses.replace(plan, kafka=kafka))  # the doctor must find it if this start fails later
     say("Redis ...")
     redis = ensure_server(get_server(root, "redis"), start_own_redis, plan.redis)
     return dataclasses.replace(plan, kafka=kafka, redis=redis)
