@@ -13,8 +13,7 @@ from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.chain.locations import open_segments
 from flobc.chain.model_folder import is_model_folder, is_study_folder
 from flobc.chain.round_observers import Observer
-from flobc.chain.verification import VerifyReport, require_chain_id, require_complete
-from flobc.chain.verify_segments import verify_segments
+from flobc.chain.verification import VerifyReport, require_chain_id, require_complete, require_head
 from flobc.config.parameters import read_values, spell
 from flobc.config.run_settings import RunSettings
 from flobc.config.value_types import digest, expand_path
@@ -24,9 +23,11 @@ from flobc.learning.task_api.capabilities import has_members
 from flobc.learning.task_api.task import Task
 from flobc.learning.user_code import plugins
 from flobc.preparation.resolve import resolve
+from flobc.protocol.genesis import get_chain_id
 from flobc.research.simulation.run_result import Callback, RunResult
 from flobc.research.simulation.runner import run_chain
 from flobc.research.simulation.scenario_loader import load_simulation
+from flobc.study_proof.verifier import find_proven_study, verify_with_study
 
 if TYPE_CHECKING:
     from flobc.adapters.grpc import TlsSettings
@@ -133,8 +134,9 @@ def verify(
     every file that is not proven.
 
     Args:
-        *locations: The directory of a run or system, an exported chain, an archive, or ledgers as
-            ``"HOST:PORT,HOST:PORT"``. Several parts of one chain are verified as one. Ledgers have no log, so there
+        *locations: The directory of a run or system, an exported chain, an archive, the folder of a model or a
+            study, or ledgers as ``"HOST:PORT,HOST:PORT"``.
+            Several parts of one chain are verified as one. Ledgers have no log, so there
             only certificates and bodies are checked.
         full: Also recompute every model from its updates.
         chain_id: The expected chain id, as 32 bytes or 64 hex digits. Without it, you trust the genesis that you found.
@@ -146,7 +148,7 @@ def verify(
             digest. Nothing else is imported. They stay allowed in this process, as do the rules of its own runs.
 
     Returns:
-        What was checked.
+        What was checked. Its ``verdict`` is the one that ``flobc verify`` and the pages give.
 
     Raises:
         VerificationError: If the chain is invalid, or data for a check is missing. Its ``height`` and ``rule`` say
@@ -169,25 +171,66 @@ def verify(
     _allow_rules(allow_rules)
 
     location_texts = [str(location) for location in locations]
+    folders = [path for path in map(expand_path, location_texts) if is_model_folder(path) or is_study_folder(path)]
+    if folders:
+        if len(locations) > 1 or full or key or secrets:
+            raise UsageError(f"{folders[0]} has no updates; verify it alone, without full, key and secrets.")
+        return _verify_folder(folders[0], expected_chain_id, expected_head)
+
     reader, segments = open_segments(location_texts, _find_tls, _to_path(key), _to_path(secrets))
     with closing(reader), plugins.explaining_changed_functions(reader.genesis.params):
         require_chain_id(reader.genesis, expected_chain_id)
-        report = verify_segments(segments, full=full, head=expected_head)
+        report = verify_with_study(segments, find_proven_study(reader), full=full, head=expected_head)
 
     require_complete(report)
     return report
 
 
+def _verify_folder(folder: Path, chain_id: bytes | None, head: bytes | None) -> VerifyReport:
+    """Verify the folder of a model or a study, and describe the blocks that it proves. A series has no single chain."""
+    from flobc.model_export.proof import verify_model  # noqa: PLC0415 - these load pydantic and X.509
+    from flobc.studies.site.study_export import verify_export  # noqa: PLC0415
+
+    if is_model_folder(folder):
+        model = verify_model(folder)
+        geneses, height, files, warnings = [model.genesis], model.height, model.files, list[str]()
+        num_blocks = len(model.history.heights)
+        headers = [*model.history.headers, *filter(None, [model.head])]
+    else:
+        results = verify_export(folder)
+        if results.incomplete:
+            raise results.incomplete
+        geneses = [delivery.outcome.study.genesis for delivery in results.deliveries]
+        files, warnings, headers = results.files, list(results.unchecked), list(results.headers)
+        height = num_blocks = len(headers)
+
+    for genesis in geneses:
+        require_chain_id(genesis, chain_id)
+    require_head(headers, head)
+    return VerifyReport(
+        chain=get_chain_id(geneses[0]) if len(geneses) == 1 else b"",
+        height=height,
+        head=headers[-1] if headers else b"",
+        first=height - num_blocks + 1,
+        blocks_checked=num_blocks,
+        recomputed=(),
+        certificate_only=(),
+        unlogged=(),
+        rejected_records=0,
+        warnings=tuple(warnings),
+        has_log=False,
+        files=files,
+        protocol=geneses[0].version,
+    )
+
+
 def _validate_locations(locations: Sequence[Path | str]) -> None:
-    """Raise ``UsageError`` unless there is at least one location, and each is a path or address that may be a chain."""
+    """Raise ``UsageError`` unless there is at least one location, and each is a path or an address."""
     if not locations:
         raise UsageError("Say which chain to verify: a directory, an exported chain, an archive or ledgers.")
 
     for location in locations:
         _require_type("A location", location, (str, PathLike), "a path or an address; give several as verify(*paths)")
-        path = expand_path(str(location))
-        if is_model_folder(path) or is_study_folder(path):
-            raise UsageError(f"{path} has files of a model or a study; check it with the command: flobc verify")
 
 
 def _allow_rules(rules: _Rule | Sequence[_Rule]) -> None:

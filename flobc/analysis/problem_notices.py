@@ -10,7 +10,6 @@ sites, the findings of ``site_table.py`` become notices too.
 `flobc docs notices` has the thresholds and the measurements behind them.
 """
 
-import json
 import shlex
 from collections import Counter, deque
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
@@ -293,40 +292,6 @@ def _has_learnt(block: Block) -> bool:
 
 def _is_clearly_below(loss: float, other: float) -> bool:
     return other - loss >= _LEAST_PROGRESS * abs(other)
-
-
-def encode_symptoms(symptoms: BlockSymptoms) -> str:
-    """Return the findings as JSON text, for a cache."""
-    mappings = (symptoms.updates, symptoms.large_claims, symptoms.slowing)
-    values = [{key.hex(): value for key, value in by_key.items()} for by_key in mappings]
-    flags = [symptoms.is_scored, symptoms.has_backstop, symptoms.stall, symptoms.has_learnt]
-    return json.dumps([symptoms.height, *flags, values, symptoms.losses, symptoms.progress])
-
-
-def decode_symptoms(text: str) -> BlockSymptoms:
-    """Return the findings that ``encode_symptoms`` wrote."""
-    height, is_scored, has_backstop, stall, has_learnt, values, losses, progress = json.loads(text)
-    updates, large_claims, slowing = map(_decode_keys, values)
-
-    return BlockSymptoms(
-        height=height,
-        is_scored=is_scored,
-        has_backstop=has_backstop,
-        updates={
-            key: UpdateShare(due, real, cause, tuple(detail), *flags)
-            for key, (due, real, cause, detail, *flags) in updates.items()
-        },
-        large_claims=large_claims,
-        losses=None if losses is None else Losses(*losses),
-        stall=stall,
-        has_learnt=has_learnt,
-        slowing=slowing,
-        progress=None if progress is None else Progress(*progress),
-    )
-
-
-def _decode_keys(by_hex: Mapping[str, Any]) -> dict[bytes, Any]:
-    return {bytes.fromhex(key): value for key, value in by_hex.items()}
 
 
 def find_notices(

@@ -3,6 +3,7 @@
 Validators, ledgers, the simulator and the commands share these words.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from flobc.protocol.consensus.state import ChainState
@@ -60,11 +61,14 @@ class StalledRound:
 
         if not self.missing:
             return clause
+        return f"{clause}, and waits for {join_names(self.missing)}"
 
-        names = ", ".join(self.missing[:_MAX_NAMED])
-        if len(self.missing) > _MAX_NAMED:
-            names += f" and {len(self.missing) - _MAX_NAMED} more"
-        return f"{clause}, and waits for {names}"
+
+def join_names(names: Iterable[str]) -> str:
+    """Return sorted names with commas between them. Those after the first ten are only counted."""
+    sorted_names = sorted(names)
+    more = f" and {len(sorted_names) - _MAX_NAMED} more" if len(sorted_names) > _MAX_NAMED else ""
+    return ", ".join(sorted_names[:_MAX_NAMED]) + more
 
 
 def find_stalled_round(state: ChainState) -> StalledRound | None:

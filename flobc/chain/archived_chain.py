@@ -21,6 +21,7 @@ from flobc.chain.verification import describe_span
 from flobc.chain.verify_segments import Segment
 from flobc.errors import DataError, FlobcError, TransientError, UsageError, VerificationError
 from flobc.ports.object_store import ObjectStore
+from flobc.ports.pulse import Pulse
 from flobc.ports.stores import Payload
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import EMPTY_BODY, Block
@@ -176,6 +177,7 @@ class ArchivedChain(ChainReader):
         beginning = oldest if self._has_older_blocks else rest
         super().__init__(rest.name, rest.genesis, rest.height, beginning.checkpoint)
         self.has_log = rest.has_log
+        self.is_served = rest.is_served
         self.has_states = rest.has_states
         self.lost = beginning.lost
         self.end = rest.end
@@ -294,6 +296,10 @@ class ArchivedChain(ChainReader):
 
         blocks = map(self.block, range(height, min(height + limit, self.height + 1)))
         return [replace(block, body=EMPTY_BODY) for block in itertools.takewhile(bool, blocks) if block is not None]
+
+    def read_pulse(self) -> Pulse:
+        """Return the pulse of the newest blocks."""
+        return self._rest.read_pulse()
 
     def read_kept_best(self) -> BestModel | None:
         """Return the unchecked headers of the best model, or None."""

@@ -31,6 +31,7 @@ from flobc.chain.readers.export import GENESIS, LOG, get_block_entry, get_model_
 from flobc.chain.round_observers import Progress
 from flobc.chain.trainer_rounds import TrainerRounds, list_block_trainers, list_trainer_rounds
 from flobc.chain.update_readers import describe_readers
+from flobc.chain.verdict import Verdict, judge_success
 from flobc.errors import AuthenticationError, DataError, IncompleteError, VerificationError
 from flobc.node.round_results import find_result_defect, get_used
 from flobc.protocol.blocks import Block, compute_header_digest
@@ -42,6 +43,7 @@ from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.messages import Ready, Seal, Signed, read_record
 from flobc.protocol.roles.light_client import LightClient, require_body
 from flobc.protocol.versions import PROTOCOL_VERSION, is_current_protocol, name_source, require_rules
+from flobc.text.formatting import show_count
 
 if TYPE_CHECKING:
     from flobc.chain.model_replay import ModelReplay
@@ -100,6 +102,17 @@ class VerifyReport:
     def complete(self) -> bool:
         """Whether every requested check was done, so that ``certificate_only`` and ``unlogged`` are empty."""
         return not self.certificate_only and not self.unlogged
+
+    @property
+    def verdict(self) -> Verdict:
+        """The one result, as ``flobc verify`` and the pages give it: ``genuine``, or ``partial`` with a ``reason``."""
+        return self.judge()
+
+    def judge(self, root: str = "") -> Verdict:
+        """Return ``verdict``, whose paths lack the prefix ``root``."""
+        num_missing = self.height - self.blocks_checked
+        missing = [f"it lacks {show_count(num_missing, 'block')}"] if num_missing > 0 else []
+        return judge_success(self.files, missing, root)
 
 
 def verify_chain(reader: ChainReader, *, full: bool, progress: Progress | None = None) -> VerifyReport:
@@ -302,6 +315,7 @@ class Verification:
         full: Whether to recompute the models.
         progress: Called after each block with its height and the newest known height.
         base: The model and the moments to start from, if this segment continues one that was verified just before.
+        models: Whether to read the stored models. Only the explorer does without, for the large ones of ledgers.
         counted_height: The blocks up to this height are not added to ``trainer_rounds``; other segments have them.
 
     Attributes:
@@ -319,12 +333,14 @@ class Verification:
         full: bool,
         progress: Progress | None = None,
         base: Mapping[bytes, Vector] | None = None,
+        models: bool = True,
         counted_height: int = 0,
     ) -> None:
         self._reader = reader
         self._counted_height = counted_height
         self._progress = progress
         self._is_full = full
+        self._reads_models = models
         self._has_rules = is_current_protocol(reader.genesis.version)
         self.state = reader.begin()
 
@@ -629,7 +645,7 @@ class Verification:
     def _check_stored_vectors(self, height: int, digests: tuple[bytes, ...]) -> None:
         """Check the digests of a block's stored vectors, except those that were just checked for its parent."""
         for digest in digests:
-            if digest in self._parent_vectors:
+            if digest in self._parent_vectors or not self._reads_models:
                 continue
             with damage_breaks(height, "AGG"):
                 data = self._reader.encoded_model(digest)

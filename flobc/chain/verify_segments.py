@@ -55,6 +55,7 @@ def verify_segments(
     progress: Progress | None = None,
     check: Callable[[ChainReader], Iterable[str]] = lambda _: (),
     head: bytes | None = None,
+    models: bool = True,
 ) -> VerifyReport:
     """Verify each segment like ``verify_chain``, and check that together they are one chain.
 
@@ -66,6 +67,7 @@ def verify_segments(
         progress: Called after each block with its height and the newest height of all segments.
         check: Gets each verified segment, checks further rules, and returns the files that it has proven.
         head: The digest of a header that the chain must have.
+        models: Whether to read the stored models.
 
     Returns:
         One report about all segments.
@@ -82,7 +84,7 @@ def verify_segments(
         if progress is not None:
             progress(done, newest_height)
 
-    joined = _JoinedSegments(full=full, progress=report_progress, check=check, head=head)
+    joined = _JoinedSegments(full=full, progress=report_progress, check=check, head=head, models=models)
     with ExitStack() as older_readers:
         for segment in sorted_segments:
             with ExitStack() as new_reader:
@@ -102,9 +104,16 @@ class _JoinedSegments:
     """
 
     def __init__(
-        self, *, full: bool, progress: Progress, check: Callable[[ChainReader], Iterable[str]], head: bytes | None
+        self,
+        *,
+        full: bool,
+        progress: Progress,
+        check: Callable[[ChainReader], Iterable[str]],
+        head: bytes | None,
+        models: bool,
     ) -> None:
         self._full = full
+        self._reads_models = models
         self._progress = progress
         self._check_segment = check
         self._expected_head = head
@@ -148,7 +157,12 @@ class _JoinedSegments:
         # If this segment begins with the last verified block, recomputing continues from that block's model.
         base_vectors = self._vectors if reader.first == self._top_height else None
         verification = Verification(
-            reader, full=self._full, progress=self._progress, base=base_vectors, counted_height=self._top_height
+            reader,
+            full=self._full,
+            progress=self._progress,
+            base=base_vectors,
+            models=self._reads_models,
+            counted_height=self._top_height,
         )
         report = verification.run()
 

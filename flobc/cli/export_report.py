@@ -17,6 +17,7 @@ def describe_export(report: ExportReport) -> dict[str, Any]:
     """Return the report as JSON data."""
     return {
         "verified": True,
+        "verdict": report.verdict.state,
         "kind": "study",
         "files": describe_files(report.files),
         "release": report.release,
@@ -42,7 +43,7 @@ def _describe_delivery(delivery: Delivery) -> dict[str, Any]:
 
 def show_export(report: ExportReport) -> Iterator[tuple[str, str]]:
     """Yield the report as names and values for people."""
-    yield from show_verdict("a study's results", report.files)
+    yield from show_verdict(report.verdict, "a study's results", report.files)
 
     for delivery in report.deliveries:
         outcome = delivery.outcome

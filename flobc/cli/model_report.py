@@ -38,6 +38,7 @@ def describe_model_report(report: ModelReport) -> dict[str, Any]:
 
     return {
         "verified": True,
+        "verdict": report.verdict.state,
         "kind": "model",
         "files": describe_files(report.files),
         "head": None if report.head is None else report.head.hex(),
@@ -62,7 +63,7 @@ def describe_model_report(report: ModelReport) -> dict[str, Any]:
 def show_model_report(report: ModelReport) -> Iterator[tuple[str, str]]:
     """Yield the report as names and values for people."""
     genesis = report.genesis
-    yield from show_verdict("a model", report.files)
+    yield from show_verdict(report.verdict, "a model", report.files)
     yield "chain", get_chain_id(genesis).hex()
     if report.head is not None:
         yield "head", report.head.hex()

@@ -46,13 +46,13 @@ from flobc.studies.site.overview import Overview, StudyView
 from flobc.studies.site.proposal_disclosure import Sample, find_sample, require_other_data
 from flobc.studies.site.proposing import Terms, build_proposal, build_series, preview_figures
 from flobc.studies.site.public_files import copy_results, read_study
+from flobc.studies.site.report_preview import show_figures
 from flobc.studies.site.review import (
     compute_review_digest,
     describe_tolerance,
     describe_views,
     list_sources,
     show_design,
-    show_figures,
     show_weights,
 )
 from flobc.studies.site.unusual_sites import advise_on_sites

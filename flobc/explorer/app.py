@@ -13,15 +13,14 @@ from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
 from starlette.middleware.trustedhost import TrustedHostMiddleware
 from starlette.requests import Request
-from starlette.responses import HTMLResponse, RedirectResponse, Response, StreamingResponse
+from starlette.responses import HTMLResponse, Response, StreamingResponse
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from flobc.errors import FlobcError, TransientError, VerificationError
-from flobc.explorer.live_indexer import encode_event
 from flobc.explorer.login import Site, require_login
-from flobc.explorer.request_handlers import Pages, is_own_page
+from flobc.explorer.request_handlers import Pages
 from flobc.explorer.state import Explorer
 from flobc.explorer.svg_charts import HERE
 from flobc.explorer.training_page import TrainingPages
@@ -136,7 +135,6 @@ OTHER = "other"
 """Label for unknown paths; arbitrary paths as labels would create unlimited time series."""
 STREAM = b"text/event-stream"
 
-POLL_S = 0.25
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
     "form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
@@ -186,9 +184,9 @@ def build_site(explorer: Explorer, host: str, password: str | None) -> Site:
         Route("/training/compare", training.compare, methods=["POST"]),
         Route("/models/{height}.{kind}", training.model),
         Route("/search", pages.search),
-        Route("/verify", live.page),
-        Route("/verify", live.start, methods=["POST"]),
-        Route("/verify/events", live.verification),
+        Route("/summary", pages.summary),
+        Route("/verify", pages.verification),
+        Route("/verify", pages.verify_again, methods=["POST"]),
         Route("/events", live.chain),
         Route("/healthz", pages.alive),
         Route("/readyz", pages.ready),
@@ -247,10 +245,15 @@ def wrap(site: Site, routes: Sequence[Route | Mount], meter: Meter, host: str, p
 
 
 def _build_error_page(explorer: Explorer) -> Callable[[Request, Exception], Awaitable[Response]]:
-    async def answer(_: Request, error: Exception) -> Response:
+    async def answer(request: Request, error: Exception) -> Response:
         status, sentence = describe_error(error)
         headers = {"retry-after": "2"} if status == 503 else None
-        return HTMLResponse(explorer.render("error.html", status=status, sentence=sentence), status, headers)
+        # A page fetches itself until the source is back. A download would then arrive again and again.
+        is_passing = status == 503 and request.method == "GET" and "." not in request.url.path
+        if isinstance(error, VerificationError):  # a proxy's own 502 must not make the browser's check say BROKEN
+            headers = {"x-invalid-data": "yes"}
+        page = explorer.render("error.html", status=status, sentence=sentence, is_passing=is_passing)
+        return HTMLResponse(page, status, headers)
 
     return answer
 
@@ -269,37 +272,14 @@ def describe_error(error: Exception) -> tuple[int, str]:
 
 
 class _LiveHandlers:
-    """Request handlers for verification by the light client, and for a limited number of live streams."""
+    """Request handlers for a limited number of live streams."""
 
     def __init__(self, explorer: Explorer) -> None:
         self._explorer = explorer
-        self._verification = explorer.verification
         self._limiter = ConnectionLimiter()
-
-    async def page(self, _: Request) -> Response:
-        return HTMLResponse(self._explorer.render("verify.html", progress=self._verification.progress))
-
-    async def start(self, request: Request) -> Response:
-        if not is_own_page(request):
-            raise HTTPException(403, "Only a page of this explorer may start a verification.")
-        self._verification.start()
-        return RedirectResponse("/verify", 303)
 
     async def chain(self, request: Request) -> Response:
         return self._start_stream(request, self._explorer.hub.stream())
-
-    async def verification(self, request: Request) -> Response:
-        return self._start_stream(request, self._stream_verification())
-
-    async def _stream_verification(self) -> AsyncIterator[bytes]:
-        """Yield the progress of the verification until it has ended."""
-        while True:
-            progress = self._verification.progress
-            html = self._explorer.render("progress.html", progress=progress)
-            yield encode_event({"state": progress.state, "html": html})
-            if progress.state != "running":
-                return
-            await asyncio.sleep(POLL_S)
 
     def _start_stream(self, request: Request, stream: AsyncIterator[bytes]) -> Response:
         """Start a stream, or answer with status 503 if the limit is reached."""

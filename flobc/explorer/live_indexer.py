@@ -5,30 +5,27 @@ import json
 import logging
 import sqlite3
 import threading
-import time
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
 
+from flobc.analysis.absences import compute_attendance
+from flobc.analysis.problem_notices import Notice, NoticeWatch
+from flobc.analysis.site_table import SiteTable
+from flobc.chain.annotations import SiteNodes
 from flobc.chain.node_names import read_names
 from flobc.chain.readers import ChainReader, SeenBlock
-from flobc.errors import FlobcError, VerificationError
+from flobc.errors import DataError, FlobcError, VerificationError
 from flobc.explorer.sqlite_index import Index, IndexedBlock
 from flobc.protocol.blocks import (
     Block,
-    compute_decisions_root,
-    compute_evidence_root,
     compute_header_digest,
-    compute_passes_root,
-    compute_unmasking_digest,
 )
 from flobc.protocol.consensus.state import CoreState
-from flobc.protocol.roles.light_client import LightClient, require_body
+from flobc.protocol.roles.light_client import LightClient, require_body, require_certified
 
 
-def find_defect(
-    client: LightClient, block: Block, parent: bytes, height: int, *, with_signatures: bool = True
-) -> str | None:
+def find_defect(client: LightClient, block: Block, parent: bytes, height: int) -> str | None:
     """Return what is wrong with a block, or None (CHAIN-6..CHAIN-8).
 
     Args:
@@ -36,29 +33,18 @@ def find_defect(
         block: The block as the source serves it.
         parent: The digest of the header at ``height`` - 1.
         height: The height at which the source serves the block, whatever its header claims.
-        with_signatures: Whether to also check the votes and the signatures of updates in the body.
     """
-    header = block.header
-    body = block.body
     try:
-        client.require_link(header, block.certificate, parent, height)
-        if with_signatures:
-            require_body(block)
+        client.require_link(block.header, block.certificate, parent, height)
+        require_body(block)
     except VerificationError as error:
         # Leave out the height, because the page shows it.
         return str(error).removeprefix(f"height {error.height} breaks ")
-
-    roots = (
-        compute_decisions_root(body.decisions),
-        compute_evidence_root(body.evidence),
-        compute_passes_root(body.passes),
-        compute_unmasking_digest(body),
-    )
-    if roots != (header.decisions_root, header.evidence_root, header.passes_root, header.unmasking):
-        return "CHAIN-7: its body does not match the digests in its header"
     return None
 
 
+MISSING_BODY = "its body is not available"
+"""The beginning of the one defect that proves nothing against a block."""
 RETRY_S = 1.0
 BATCH = 64
 """Number of blocks that are added in one transaction during catch-up.
@@ -94,10 +80,25 @@ class FollowerStatus:
         return "live" if self.target is not None and self.height >= self.target else "catching up"
 
 
+@dataclass(frozen=True)
+class Findings:
+    """What ``NoticeWatch`` says after the newest indexed block, as for ``flobc status`` and ``flobc doctor``."""
+
+    notices: Sequence[Notice] = ()
+    site_table: SiteTable | None = None
+    is_converged: bool = False
+
+
 class Indexer:
     """Adds the blocks that a reader follows to the index. ``on_change`` is called on its thread after each step."""
 
-    def __init__(self, reader: ChainReader, index: Index, on_change: Callable[[FollowerStatus], None]) -> None:
+    def __init__(
+        self,
+        reader: ChainReader,
+        index: Index,
+        on_change: Callable[[FollowerStatus], None],
+        sites: Sequence[SiteNodes] = (),
+    ) -> None:
         self._on_change = on_change
         self._reader = reader
         self._index = index
@@ -108,6 +109,10 @@ class Indexer:
         self._trouble: str | None = None
         self._pending_blocks: list[IndexedBlock] = []
         self._is_index_confirmed = index.height == 0
+
+        self._sites = sites
+        self._watch = NoticeWatch(reader.genesis.params, sites=sites)
+        self.findings = Findings()
 
         self.core: CoreState | None = None
         """The newest valid core state that the source has given."""
@@ -161,6 +166,8 @@ class Indexer:
             # Names normally arrive with the state of a new block, but a chain that has ended has no new blocks.
             with closing(self._reader.reopen()) as reader:
                 self._add_names(read_names(reader))
+                self._recall(reader)
+            self._is_index_confirmed = True
 
         self._target_height = source_height  # from now on, pages may say that the index is up to date
         if self._index.height >= self._target_height:
@@ -182,6 +189,24 @@ class Indexer:
         finally:
             self._flush()
 
+    def _recall(self, reader: ChainReader) -> None:
+        """Read the last blocks of a stored index again, and its state, because notices follow from them."""
+        height = self._index.height
+        with suppress(VerificationError, DataError):  # the verdict says so
+            self._watch.catch_up(self._client, reader.block, height)
+            if height and (block := reader.block(height)) is not None:
+                self.core = reader.read_core(require_certified(self._client, block, height))
+        self._update_findings()
+
+    def _update_findings(self) -> None:
+        watch = self._watch
+        notices = watch.list_notices()
+        if self.core is not None:
+            params = self._client.get_configuration(self._index.height + 1).params
+            notices += compute_attendance(params, self.core).list_notices()
+        table = watch.build_table(self._reader.genesis.metric_name)
+        self.findings = Findings(notices, table, bool(watch.find_convergence()))
+
     def _confirm_index(self) -> None:
         """Clear the stored index if the source's chain does not contain the newest indexed block."""
         height = self._index.height
@@ -193,7 +218,6 @@ class Indexer:
             # Checking the header makes the light client learn its validators. A defect is already in the index.
             with suppress(VerificationError):
                 self._client.require_certified(certified_headers[0].header, certified_headers[0].certificate)
-        self._is_index_confirmed = True
 
     def _read_head_digest(self) -> bytes:
         """Return the digest of the newest indexed header, or of the genesis if there is none."""
@@ -203,10 +227,10 @@ class Indexer:
     def _process_block(self, height: int, seen_block: SeenBlock) -> None:
         """Check a block and queue it for the index. The queue is written when full, or after the catch-up."""
         if seen_block.missing is not None:
-            defect: str | None = f"its body is not available: {seen_block.missing}"
+            defect: str | None = f"{MISSING_BODY}: {seen_block.missing}"
         else:
             parent = self._parent_digest or seen_block.block.header.parent
-            defect = find_defect(self._client, seen_block.block, parent, height, with_signatures=False)
+            defect = find_defect(self._client, seen_block.block, parent, height)
         self._parent_digest = compute_header_digest(seen_block.block.header)
         if defect is not None:
             logger.warning("block %d is invalid: %s", height, defect, extra={"height": height})
@@ -216,18 +240,16 @@ class Indexer:
             self.core = core
             self._add_names(core.names)
 
-        # Only a block beyond the target was made while the explorer followed, so only its arrival time is meaningful.
         target = self._target_height or 0
-        arrival_s = time.time() if height > target else None
         configuration = self._client.get_configuration(height)
-        self._pending_blocks.append(IndexedBlock(height, seen_block.block, core, defect, arrival_s, configuration))
+        self._pending_blocks.append(IndexedBlock(height, seen_block.block, core, defect, configuration))
 
         if height >= target or len(self._pending_blocks) >= BATCH:
             self._flush()
         if height % FORGET_EVERY == 0:
             self._index.forget_before(self._reader.read_first())
         if height == target:
-            # Move the target, because the blocks that were made during the catch-up have no known arrival time either.
+            # Move the target, so that the blocks which were made during the catch-up are added in batches too.
             self._target_height = max(height, self._reader.read_height())
 
     def _add_names(self, names: Mapping[bytes, str]) -> None:
@@ -237,7 +259,11 @@ class Indexer:
     def _flush(self) -> None:
         """Add the waiting blocks to the index and notify listeners."""
         if self._pending_blocks and not self._stopping.is_set():
+            valid_blocks = {entry.height: entry.block for entry in self._pending_blocks if entry.defect is None}
+            for height in valid_blocks:  # one by one, because the table of sites sums all blocks
+                self._watch.catch_up(self._client, valid_blocks.get, height)
             self._index.add(self._pending_blocks)
+            self._update_findings()
             self._pending_blocks = []
             self._trouble = None
             self._on_change(self.condition)

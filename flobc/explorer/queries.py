@@ -11,8 +11,6 @@ from flobc.old_formats.changes import FormerReason
 PAGE = 50
 MAX_POINTS = 400
 """Largest number of points in a curve. A screen could not show more points."""
-RATE_BLOCKS = 20
-"""Number of newest blocks from which the rounds per minute are computed."""
 MIN_PREFIX = 4
 UNUSED = ("superseded", "left out", *(reason.name.lower() for reason in FormerReason))
 """Outcomes of updates that were neither accepted nor rejected."""
@@ -180,7 +178,7 @@ class Queries:
         """
         (row,) = self._index.select(
             "SELECT TOTAL(closing != 'keys' AND height NOT IN (SELECT height FROM updates WHERE trainer = ?)), COUNT(*)"
-            " FROM signs JOIN blocks USING (height)",
+            " FROM valid JOIN blocks USING (height)",
             trainer,
         )
         return int(row[0]), row[1]
@@ -245,16 +243,6 @@ class Queries:
             "SELECT height, distance FROM points JOIN work USING (height) WHERE validator = ? AND distance IS NOT NULL",
             validator,
         )
-
-    def measure_rate(self) -> float | None:
-        """Return rounds per minute over the newest blocks; None if too few have a known arrival time."""
-        rows = self._index.select(
-            "SELECT seen_s FROM blocks WHERE height > ? AND seen_s IS NOT NULL ORDER BY height",
-            self._index.height - RATE_BLOCKS,
-        )
-        if len(rows) < 2 or rows[-1]["seen_s"] <= rows[0]["seen_s"]:
-            return None
-        return float(60 * (len(rows) - 1) / (rows[-1]["seen_s"] - rows[0]["seen_s"]))
 
     def stream_blocks(self) -> Iterator[Row]:
         """Yield all blocks' rows in order, in batches."""

@@ -23,13 +23,14 @@ from flobc.analysis.contribution_statement import (
 from flobc.chain.influence_bounds import describe_influence
 from flobc.chain.summary import explain_reason
 from flobc.chain.update_readers import describe_readers
+from flobc.chain.verdict import describe_unchecked
 from flobc.config.process_names import list_process_names
 from flobc.errors import VerificationError
-from flobc.explorer.contributions_and_notices import count_summable, read_statement
 from flobc.explorer.queries import MIN_PREFIX, SearchResult
 from flobc.explorer.sqlite_index import Row, describe_outcome
 from flobc.explorer.standings import describe_standing
 from flobc.explorer.state import Explorer
+from flobc.explorer.statements import count_summable, read_statement
 from flobc.explorer.svg_charts import Bar, Series, draw_bars, draw_chart
 from flobc.learning.privacy.accountant import get_epsilon
 from flobc.old_formats.layouts import list_later_fields, list_members
@@ -45,6 +46,7 @@ MAX_NAME = 20
 """A name in a chart has at most this many characters."""
 _HEX = re.compile(r"[0-9a-f]{1,64}")
 _DIGEST = re.compile(r"[0-9a-fA-F]{64}")
+_BLOCK_WORD = re.compile(r"(?i)^(block|round|height|model)[\s#]*(?=\d+$)")
 _HEIGHT = re.compile(r"\d{1,18}")
 
 
@@ -97,6 +99,15 @@ def read_query(request: Request) -> str:
     return request.query_params.get("q", "")[:MAX_QUERY].strip().removeprefix("#").strip()
 
 
+def _read_range(explorer: Explorer, first_text: str | None, last_text: str | None) -> tuple[int, int]:
+    """Return the first and the last height of a range, which is open where a text is None. See ``read_height``."""
+    first = 1 if first_text is None else read_height(explorer, first_text)
+    last = explorer.index.height if last_text is None else read_height(explorer, last_text)
+    if first > last > 0:
+        raise HTTPException(404, f"There are no blocks from {first} to {last}; swap the two heights.")
+    return first, last
+
+
 def _find_nodes_by_name(explorer: Explorer, name: str) -> list[SearchResult]:
     """Return the nodes that have or asked for this name. A study's site is found as its trainer."""
     annotations = explorer.annotations
@@ -111,7 +122,8 @@ def _find_nodes_by_name(explorer: Explorer, name: str) -> list[SearchResult]:
 
 def search(explorer: Explorer, text: str) -> list[SearchResult]:
     """Return everything that matches ``text``: a height, a name, or the first digits of a digest, id or key."""
-    results = _find_nodes_by_name(explorer, text.lower())
+    results = _find_nodes_by_name(explorer, "-".join(text.lower().split()))  # people type "trainer 5"
+    text = _BLOCK_WORD.sub("", text)
     if _HEIGHT.fullmatch(text) and 1 <= int(text) <= explorer.index.height:
         results.append(SearchResult("block", text, f"/blocks/{int(text)}"))
 
@@ -171,6 +183,24 @@ class Pages:
         readers = describe_readers(explorer.reader.genesis, explorer.reader.light_client.reconfigurations)
         return self._render_page("overview.html", live=explorer.render_live(), influence=influence, readers=readers)
 
+    async def summary(self, _: Request) -> Response:
+        """The verdict and the health, which every page begins with and fetches again."""
+        return self._render_page("summary.html")
+
+    async def verification(self, _: Request) -> Response:
+        """What the verdict covers."""
+        check = self._explorer.check
+        checked = check.result
+        unchecked = "" if checked is None else describe_unchecked(checked.files, f"{self._explorer.reader.name}/")
+        return self._render_page("verify.html", checked=checked, progress=check.progress, unchecked=unchecked)
+
+    async def verify_again(self, request: Request) -> Response:
+        """Renew the verdict without the usual pause."""
+        if not is_own_page(request):
+            raise HTTPException(403, "Only a page of this explorer may start a verification.")
+        self._explorer.check.renew(soon=True)
+        return RedirectResponse("/verify", 303)
+
     async def health(self, _: Request) -> Response:
         """The evidence behind the overview's status line and its notices."""
         return self._render_page("health.html", **self._explorer.describe_health())
@@ -192,6 +222,7 @@ class Pages:
             outcomes=[describe_outcome(item) for item in block.body.decisions],
             defect=defect,
             next_row=self._queries.read_block(height + 1),
+            has_model=self._explorer.reader.has_model(block.header.model),
         )
 
     async def block_bytes(self, request: Request) -> Response:
@@ -277,12 +308,14 @@ class Pages:
         core = self._explorer.follower.core
         absences = () if core is None else compute_attendance(self._explorer.configuration.params, core).absences
         small_share_trainers = self._explorer.find_small_shares()
+        is_training = self._explorer.is_training()
 
         standings = {
             row["trainer"]: describe_standing(
                 self._queries.list_recent_outcomes(row["trainer"]),
                 row["probation"],
                 has_small_share=row["trainer"] in small_share_trainers,
+                is_training=is_training,
             )
             for row in rows
         }
@@ -321,13 +354,15 @@ class Pages:
         """Contribution and trust for a range of blocks; by default, for as many of the newest as a page can sum."""
         obstacle = find_obstacle(self._explorer.configuration.params)
         if obstacle is not None:
-            return self._render_page("contribution.html", obstacle=obstacle)
+            return self._render_page("contribution.html", obstacle=obstacle, asked=None)
 
         texts = [request.query_params.get(name) for name in ("from", "to")]
-        first, last = (None if text is None else read_height(self._explorer, text) for text in texts)
-        if first is not None and last is not None and first > last:
-            raise HTTPException(404, f"There are no blocks from {first} to {last}; swap the two heights.")
-        return await run_in_threadpool(self._render_contribution, first or 1, last or self._explorer.index.height)
+        try:
+            first, last = _read_range(self._explorer, *texts)
+        except HTTPException as error:  # keep the form, so that the viewer can correct it
+            page = self._explorer.render("contribution.html", obstacle=error.detail, asked=texts)
+            return HTMLResponse(page, error.status_code)
+        return await run_in_threadpool(self._render_contribution, first, last)
 
     def _render_contribution(self, first: int, last: int) -> Response:
         """Render the contribution page for the heights ``first`` to ``last``. Of too many blocks, the newest count."""

@@ -8,7 +8,6 @@ release, or contains an invalid block.
 
 import contextlib
 import fcntl
-import json
 import logging
 import os
 import shutil
@@ -22,8 +21,7 @@ from pathlib import Path
 from typing import IO, Any, NamedTuple
 
 from flobc.analysis.contribution import estimate_block
-from flobc.analysis.problem_notices import encode_symptoms, read_symptoms
-from flobc.analysis.site_table import read_block_measurements
+from flobc.analysis.overfitting import read_losses
 from flobc.chain import summary
 from flobc.chain.summary import explain_outcome
 from flobc.errors import UsageError
@@ -40,7 +38,7 @@ LOCK = "lock"
 PREFIX = "flobc-explorer-"
 MIN_ABANDONED_AGE_S = 60
 """Age below which a temporary directory is never deleted, because its explorer may not have locked it yet."""
-FORMAT = 15
+FORMAT = 16
 """Increase this with every change of the tables or of their content."""
 _CREATE_MARK_TABLE = "CREATE TABLE mark (format INTEGER, release TEXT, chain BLOB)"
 
@@ -162,7 +160,7 @@ _SCHEMA = """
 CREATE TABLE blocks (
   height INTEGER PRIMARY KEY, digest BLOB, parent BLOB, model BLOB, state BLOB, closing TEXT, loss INTEGER,
   metric INTEGER, accepted INTEGER, rejected INTEGER, unused INTEGER, seals INTEGER, evidence INTEGER,
-  size_bytes INTEGER, vote_ms INTEGER, seen_s REAL, defect TEXT, backstop TEXT);
+  size_bytes INTEGER, vote_ms INTEGER, defect TEXT, backstop TEXT);
 CREATE INDEX blocks_by_digest ON blocks (digest);
 CREATE INDEX blocks_by_parent ON blocks (parent);
 CREATE INDEX blocks_by_model ON blocks (model);
@@ -185,16 +183,16 @@ CREATE TABLE outcomes (
 CREATE TABLE works (
   validator BLOB PRIMARY KEY, blocks INTEGER, votes INTEGER, sealed INTEGER, voted INTEGER, distance REAL,
   elapsed_ms REAL) WITHOUT ROWID;
-CREATE TABLE signs (height INTEGER PRIMARY KEY, found TEXT, figures TEXT);
+CREATE TABLE valid (height INTEGER PRIMARY KEY, median REAL, mean REAL, constant REAL);
 CREATE TABLE accounts (
   height INTEGER, place INTEGER, trainer BLOB, estimates BLOB, variance REAL, used INTEGER,
   configured_at INTEGER, unmeasured INTEGER, PRIMARY KEY (height, place)) WITHOUT ROWID;
 """
 """The tables ``outcomes`` and ``works`` contain sums over all blocks, so that pages need not compute them.
 
-The tables ``signs`` (for notices and sites) and ``accounts`` (for contributions) have rows only for valid blocks.
+The tables ``valid`` (with the validators' losses) and ``accounts`` (for contributions) have rows only for valid blocks.
 """
-_TABLES = ("blocks", "updates", "trust", "work", "outcomes", "works", "signs", "accounts")
+_TABLES = ("blocks", "updates", "trust", "work", "outcomes", "works", "valid", "accounts")
 CACHE_KIB = 8 * 1024
 """Size of the memory cache of each connection to the database."""
 
@@ -210,7 +208,6 @@ class IndexedBlock:
     Attributes:
         core: The core state after the block, if the source has given it and the block is valid.
         defect: What is wrong with the block, or None.
-        seen_s: When the block arrived, or None if it was made before the explorer followed the chain.
         configuration: The one that certified the block; None for that of the genesis.
     """
 
@@ -218,7 +215,6 @@ class IndexedBlock:
     block: Block
     core: CoreState | None
     defect: str | None
-    seen_s: float | None
     configuration: Configuration | None = None
 
 
@@ -265,9 +261,6 @@ class Index:
 
         if is_reused:
             self.height = self._writer.execute("SELECT MAX(height) FROM blocks").fetchone()[0] or 0
-            # Delete the arrival times from the last run. Otherwise the time without an explorer would distort the rate.
-            with self._writer:
-                self._writer.execute("UPDATE blocks SET seen_s = NULL WHERE seen_s IS NOT NULL")
         else:
             self._writer.executescript(f"BEGIN; {_SCHEMA}")
             with self._writer:
@@ -288,7 +281,7 @@ class Index:
     def forget_before(self, height: int) -> None:
         """Delete the rows of all blocks below this height. The sums over all blocks stay as they are."""
         with self._writer:
-            for table in ("blocks", "updates", "trust", "work", "signs", "accounts"):
+            for table in ("blocks", "updates", "trust", "work", "valid", "accounts"):
                 self._writer.execute(f"DELETE FROM {table} WHERE height < ?", (height,))
         self.version += 1
 
@@ -353,7 +346,6 @@ class Index:
             "evidence": len(block.body.evidence),
             "size_bytes": _clamp_to_int64(sum(update.size_bytes for update in block.body.headers)),
             "vote_ms": compute_lower_median(elapsed_ms) if elapsed_ms else None,
-            "seen_s": entry.seen_s,
             "defect": entry.defect,
             "backstop": header.backstop.name.lower(),
         }
@@ -444,16 +436,15 @@ class Index:
         )
 
     def _add_findings(self, entry: IndexedBlock) -> None:
-        """Add what notices, the table of sites and contributions need to know about a valid block."""
+        """Add the losses of a valid block, and what its updates have contributed."""
         block = entry.block
         body = block.body
         if entry.defect is not None or not len(body.decisions) == len(body.headers) == len(body.votes):
             return
 
         params = (entry.configuration or self._first_configuration).params
-        symptoms = encode_symptoms(read_symptoms(params, block))
-        measurements = json.dumps(vars(read_block_measurements(block)))
-        self._insert("signs", [{"height": entry.height, "found": symptoms, "figures": measurements}])
+        _, median, mean, constant = read_losses(block) or (None,) * 4
+        self._insert("valid", [{"height": entry.height, "median": median, "mean": mean, "constant": constant}])
 
         if params.scoring.mode == "joint":  # contributions are estimated only under joint scoring
             rows = [

@@ -26,13 +26,15 @@ class MemberStanding(NamedTuple):
     reason: str
 
 
-def describe_standing(outcomes: Sequence[str], probation: int, *, has_small_share: bool = False) -> str:
+def describe_standing(
+    outcomes: Sequence[str], probation: int, *, has_small_share: bool = False, is_training: bool = True
+) -> str:
     """Return the standing of a trainer whose newest updates had these outcomes, with ``probation`` updates to go."""
     remark = f"; on probation for {show_count(probation, 'more update')}" if probation else ""
     if not outcomes:
         return f"no update yet{remark}"
     num_used = outcomes.count("accepted")
-    _, words = _rate_contribution(num_used, len(outcomes), has_small_share)
+    _, words = _rate_contribution(num_used, len(outcomes), has_small_share, is_training)
     return f"{words}: {num_used} of {show_count(len(outcomes), 'recent update')} used{remark}"
 
 
@@ -44,6 +46,7 @@ def describe_member(
     *,
     has_small_share: bool = False,
     missed: tuple[int, int] = (0, 0),
+    is_training: bool = True,
     departure: str = "",
 ) -> MemberStanding:
     """Return the standing of a study's site, for readers who know nothing about the chain's rules.
@@ -55,6 +58,7 @@ def describe_member(
         outcomes: The outcomes of its newest updates.
         has_small_share: Whether its updates keep getting far less weight than its examples would.
         missed: The number of rounds that it has missed, and the number of all rounds.
+        is_training: Whether blocks arrive. Otherwise the standing is that of the past.
         departure: A clause which says that the site withdrew or failed, and why.
     """
     num_missed, num_rounds = missed
@@ -83,16 +87,15 @@ def describe_member(
     if 2 * num_missed > num_rounds:
         return MemberStanding("bad", "Mostly absent", reason)
 
-    tone, words = _rate_contribution(num_used, len(outcomes), has_small_share)
+    tone, words = _rate_contribution(num_used, len(outcomes), has_small_share, is_training)
     return MemberStanding(tone, words.capitalize(), reason)
 
 
-def _rate_contribution(num_used: int, num_updates: int, has_small_share: bool) -> tuple[str, str]:
-    """Return the tone and the words of a standing."""
+def _rate_contribution(num_used: int, num_updates: int, has_small_share: bool, is_training: bool) -> tuple[str, str]:
+    """Return the tone and the words of a standing. Without new blocks, nobody contributes now."""
     if not num_used:
-        return "bad", "not contributing"
+        return "bad", "not contributing" if is_training else "did not contribute"
+    verb = "contributing" if is_training else "contributed"
     if 2 * num_used < num_updates:
-        return "bad", "rarely contributing"
-    if has_small_share:
-        return "bad", "contributing little"
-    return "good", "contributing"
+        return "bad", f"rarely {verb}"
+    return ("bad", f"{verb} little") if has_small_share else ("good", verb)

@@ -1,41 +1,42 @@
-"""The state behind all pages: the chain's source, its index, and a verification that viewers can start."""
+"""The state behind all pages: the chain's source, its index, its verdict and its health."""
 
 import functools
 import math
-import threading
+import shlex
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import Any, Literal, NamedTuple
+from typing import Any, NamedTuple
 
 from markupsafe import Markup
 
 from flobc.analysis.absences import compute_attendance
 from flobc.analysis.advice import Advice, list_advice
-from flobc.analysis.convergence import ANY_CHAIN, describe_convergence
+from flobc.analysis.convergence import ChainCommands, describe_convergence
+from flobc.analysis.delivered_model import choose_height
 from flobc.analysis.directory_commands import find_commands
-from flobc.analysis.problem_notices import Notice
+from flobc.analysis.health import Health, judge_health
 from flobc.analysis.site_table import describe_cells, list_cells
 from flobc.analysis.site_tests import SiteTests
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations, SiteNodes
+from flobc.chain.offchain_metadata import find_last_height
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import list_curves
 from flobc.chain.validator_changes import list_changes
-from flobc.errors import FlobcError, VerificationError
-from flobc.explorer.contributions_and_notices import (
-    IndexedSites,
-    find_losses,
-    list_loss_advice,
-    read_convergence,
-    read_notices,
-)
-from flobc.explorer.live_indexer import EventBroadcaster, FollowerStatus, Indexer, find_defect
+from flobc.chain.verdict import Verdict
+from flobc.errors import FlobcError
+from flobc.explorer.chain_check import ChainCheck, OpenSegments, reopen_whole
+from flobc.explorer.live_indexer import MISSING_BODY, EventBroadcaster, FollowerStatus, Indexer, find_defect
+from flobc.explorer.pulse_watch import PulseWatch
 from flobc.explorer.queries import Queries
 from flobc.explorer.sqlite_index import Index, Row
 from flobc.explorer.standings import MemberStanding, describe_member
+from flobc.explorer.statements import list_loss_advice
 from flobc.explorer.svg_charts import HEIGHT, TALL_HEIGHT, Point, Series, build_environment, draw_chart
+from flobc.ports.pulse import STOPPED
 from flobc.ports.telemetry import SILENCE, Meter
 from flobc.protocol.blocks import Block
 from flobc.protocol.configuration import Configuration
@@ -44,97 +45,9 @@ from flobc.protocol.joint_scoring import count_doubted
 from flobc.protocol.names import is_numbered
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.quorum import get_quorum
-from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.versions import is_current_protocol, name_source
 from flobc.study_proof.participation import describe_delivered
 from flobc.version import __version__
-
-PAGE = 200
-MIN_VERIFICATION_GAP_S = 5.0
-"""Shortest time between two verifications. If viewers ask more often, they get the last result."""
-
-
-@dataclass(frozen=True)
-class VerificationProgress:
-    """Progress of a verification. ``head`` is the newest valid header, and ``message`` says why it failed."""
-
-    state: Literal["none", "running", "holds", "broken", "unreachable"] = "none"
-    done: int = 0
-    total: int = 0
-    seconds: float = 0.0
-    head: str = ""
-    message: str = ""
-
-    @property
-    def is_over(self) -> bool:
-        """Whether the verification has ended."""
-        return self.state not in ("none", "running")
-
-
-class Verification:
-    """Verifies the chain on a separate thread. All viewers share one verification."""
-
-    def __init__(self, reader: ChainReader, meter: Meter = SILENCE) -> None:
-        self.progress = VerificationProgress()
-        self._reader = reader
-        self._meter = meter
-        self._lock = threading.Lock()
-        self._stopping = threading.Event()
-        self._ended_s = 0.0
-
-    def start(self) -> None:
-        """Start a verification, unless one is in progress or has just ended."""
-        with self._lock:
-            has_just_ended = self.progress.is_over and time.monotonic() - self._ended_s < MIN_VERIFICATION_GAP_S
-            if self.progress.state == "running" or has_just_ended:
-                return
-            self.progress = VerificationProgress("running")
-        threading.Thread(target=self._run, name="flobc-verify", daemon=True).start()
-
-    def stop(self) -> None:
-        """Stop the verification after its current batch of blocks."""
-        self._stopping.set()
-
-    def _run(self) -> None:
-        """Verify the chain's headers with a new light client, and store the result in ``progress``."""
-        start_s = time.monotonic()
-        client = LightClient(self._reader.genesis)
-        try:
-            self.progress = replace(self.progress, total=self._reader.read_height())
-            self._verify_headers(client, start_s)
-            final_progress = replace(self.progress, state="holds", total=self.progress.done)
-        except VerificationError as error:
-            final_progress = replace(self.progress, state="broken", message=str(error))
-        except FlobcError as error:
-            final_progress = replace(self.progress, state="unreachable", message=str(error))
-
-        self._ended_s = time.monotonic()
-        self._meter.add("flobc_web_verifications_total", result=final_progress.state)
-        self.progress = replace(final_progress, seconds=time.monotonic() - start_s, head=client.head_digest.hex())
-
-    def _verify_headers(self, client: LightClient, start_s: float) -> None:
-        """Verify all headers in batches, and report the progress after each."""
-        while not self._stopping.is_set():
-            batch = self._reader.read_headers(client.head.height + 1, PAGE)
-            if not batch:
-                if client.head.height < self.progress.total:
-                    raise VerificationError(client.head.height + 1, "CHAIN-8", "the source no longer has this block")
-                return
-
-            for block in batch:
-                client.accept(block.header, block.certificate)
-
-            height = client.head.height
-            self.progress = replace(
-                self.progress,
-                done=height,
-                total=max(self.progress.total, height),
-                seconds=time.monotonic() - start_s,
-                head=client.head_digest.hex(),
-            )
-            if height >= self.progress.total:
-                return
-
 
 BLOCK_CACHE_SIZE = 32
 BLOCK_CACHE_TTL_S = 5.0
@@ -166,6 +79,8 @@ class Explorer:
         meter: Gets the explorer's metrics.
         annotations: What trainers do on purpose, the height at which training ends, and the chain's study. The
             chain's own names replace these.
+        open_segments: Opens the chain as ``flobc verify`` would. By default, the reader is opened again.
+        is_stopped: Says whether the chain's ledgers were stopped on purpose, if that can be known.
 
     Raises:
         UsageError: If the directory cannot be used.
@@ -178,11 +93,15 @@ class Explorer:
         directory: Path | None = None,
         meter: Meter = SILENCE,
         annotations: Annotations = NO_ANNOTATIONS,
+        *,
+        open_segments: OpenSegments | None = None,
+        is_stopped: Callable[[], bool] = lambda: False,
     ) -> None:
         self.reader = reader
         self.meter = meter
         self._annotations = annotations
         self._client = reader.light_client
+        self._place = shlex.quote(str(annotations.run or reader.name))  # how a command names the chain
 
         genesis = reader.genesis
         name = genesis.metric_name
@@ -192,9 +111,9 @@ class Explorer:
 
         self.index = Index(genesis, directory)
         self.queries = Queries(self.index)
-        self._sites = IndexedSites(self.index, annotations.sites, name)
-        self.follower = Indexer(reader, self.index, self._on_change)
-        self.verification = Verification(reader, meter)
+        self.follower = Indexer(reader, self.index, self._on_change, annotations.sites)
+        self.check = ChainCheck(open_segments or partial(reopen_whole, reader), self._on_news, meter)
+        self._pulses = PulseWatch(lambda: STOPPED if is_stopped() else reader.read_pulse(), self._on_news)
         self.hub = EventBroadcaster(self.render_event, lambda viewers: meter.set("flobc_web_viewers", viewers))
         meter.set("flobc_web_viewers", 0)
 
@@ -212,13 +131,15 @@ class Explorer:
             "old_source": None if is_current_protocol(genesis.version) else name_source(genesis.version),
             "study": annotations.study,
             "source_name": reader.name,
+            "place": self._place,
+            "is_served": reader.is_served,
             "version": __version__,
         }
 
         self._get_block = functools.lru_cache(BLOCK_CACHE_SIZE)(self._fetch_block)
         self._live_html = Markup()
         self._live_cache_key: object = None
-        self._delivered_sentence = ""
+        self._delivered: tuple[int, str] | None = None
 
     @property
     def annotations(self) -> Annotations:
@@ -240,25 +161,80 @@ class Explorer:
     def start(self) -> None:
         """Start to follow the chain."""
         self.follower.start()
+        self._pulses.start()
 
     def close(self) -> None:
         """Stop following, and close the source and the index."""
         self.hub.close()
-        self.verification.stop()
+        self.check.stop()
+        self._pulses.stop()
         self.reader.close()
         self.follower.stop(5.0)
         self.index.close()
 
+    @property
+    def verdict(self) -> Verdict | None:
+        """The verifier's verdict, or None until it is known. A block that was invalid when it was indexed counts."""
+        result = self.check.result
+        verdict = None if result is None else result.verdict
+        broken_rows = self.queries.list_broken() if verdict is None or verdict.state != "forged" else ()
+        for height, defect in broken_rows:
+            if not defect.startswith(MISSING_BODY):
+                return Verdict("forged", f"height {height} breaks {defect}")
+        if broken_rows and verdict is not None and verdict.state == "genuine":
+            return Verdict("partial", f"these pages lack the body of block {broken_rows[0]['height']}")
+        return verdict
+
+    @property
+    def health(self) -> Health | None:
+        """The chain's health, or None while the explorer connects or catches up."""
+        pulse = self._pulses.answer
+        condition = self.follower.condition
+        if isinstance(pulse, str):
+            return Health("unreachable", pulse)
+        is_stopped = pulse is not None and not pulse.is_running
+        if condition.trouble is not None and not (is_stopped and self.reader.is_served):
+            return Health("unreachable", condition.trouble)
+        if pulse is None or condition.word == "catching up":
+            return None
+
+        is_converged = self.follower.findings.is_converged
+        rounds = self._find_rounds()
+        return judge_health(pulse, self.configuration.params, condition.height, rounds, is_converged=is_converged)
+
+    def _find_rounds(self) -> int | None:
+        """Return the height at which training ends. A run can be extended while its pages are open."""
+        if self._annotations.run is not None:
+            with suppress(FlobcError):
+                return find_last_height(self._annotations.run)
+        return self._annotations.rounds
+
+    def is_training(self) -> bool:
+        """Return whether blocks arrive, so that the last ones describe the present."""
+        health = self.health
+        return health is not None and health.round_s is not None
+
     def render(self, template: str, **values: Any) -> str:
-        """Return a page as HTML."""
-        page = self._templates.get_template(template)
-        return page.render(
-            condition=self.follower.condition, configuration=self.configuration, annotations=self.annotations, **values
+        """Return a page as HTML. Somebody looks at it, so the verdict is renewed if that is due."""
+        self.check.renew()
+        result = self.check.result
+        return self._templates.get_template(template).render(
+            condition=self.follower.condition,
+            configuration=self.configuration,
+            annotations=self.annotations,
+            verdict=self.verdict,
+            verified_height=0 if result is None else result.height,
+            health=self.health,
+            **values,
         )
+
+    def _get_live_inputs(self) -> object:
+        health = self.health
+        return self.index.version, self.follower.condition, health and (health.state, health.round_s)
 
     def render_live(self) -> Markup:
         """Return the part of the overview that changes with the chain. It is rendered only once per change."""
-        inputs = (self.index.version, self.follower.condition)
+        inputs = self._get_live_inputs()
         if inputs != self._live_cache_key:
             template = "live.html" if self.annotations.study is None else "study.html"
             self._live_html = Markup(self.render(template, **self._describe_overview()))
@@ -324,7 +300,7 @@ class Explorer:
         for name, points in list_curves(self.reader.read_tests()).items():
             step = max(1, len(points) // MAX_DRAWN)
             # Thinned from the end, to keep the newest point.
-            test_series[name] = Series("test set", points[::-step][::-1])
+            test_series[name] = Series("test set, not certified", points[::-step][::-1])
 
         changes = list_changes(self.reader.light_client.reconfigurations)
 
@@ -336,45 +312,40 @@ class Explorer:
         loss_chart = draw("loss", "loss")
         # ``draw`` has removed the test curves that it shows.
         other_charts = [
-            draw_chart(f"{name} on the test set", name, [series], height=height)
+            draw_chart(f"{name} on the test set, not certified", name, [series], height=height)
             for name, series in test_series.items()
             if series.points
         ]
         return [*metric_charts, *other_charts, loss_chart]
 
-    def _read_notices(self) -> list[Notice]:
-        params = self.configuration.params
-        notices = read_notices(self.index, params, self._sites.read_table(params))
-        core = self.follower.core
-        if core is not None:
-            notices += compute_attendance(params, core).list_notices()
-        return notices
-
     def list_advice(self, parties: Collection[bytes]) -> list[Advice]:
         """Return what to do about the notices that concern one of ``parties``."""
-        notices = [notice for notice in self._read_notices() if any(key in parties for key in notice.parties)]
+        notices = [notice for notice in self.follower.findings.notices if any(key in parties for key in notice.parties)]
         return list_advice(notices, self.annotations)
 
     def find_small_shares(self) -> set[bytes]:
         """Return the trainers whose last updates got far less weight than their size would give."""
-        notices = (notice for notice in self._read_notices() if notice.kind == "lost_weight" and not notice.has_ended)
+        notices = (
+            notice for notice in self.follower.findings.notices if notice.kind == "lost_weight" and not notice.has_ended
+        )
         return {key for notice in notices for key in notice.parties}
 
     def describe_sites(self, tests: SiteTests | None = None) -> dict[str, Any]:
         """Return the values for the table of sites, with a run's test results."""
-        table = self._sites.read_table(self.configuration.params)
+        table = self.follower.findings.site_table
         titles, rows = list_cells(table, tests)
         return {"titles": titles, "rows": rows, "meaning": describe_cells(table, tests)}
 
     def describe_health(self) -> dict[str, Any]:
         """Return the values for the page about health, and for its summary on the overview."""
-        notices = self._read_notices()
+        changed_at = max(list_changes(self._client.reconfigurations), default=0)
+        notices = self.follower.findings.notices
         return {
             "blocks": self.queries.list_blocks(count=NUM_LATEST_ROWS).rows,
             "sealing": self._client.get_configuration(self.index.height),
             "totals": self.queries.read_totals(),
-            "broken": self.queries.list_broken(),
-            "notices": list_advice(notices, self.annotations) + list_loss_advice(self.index, self.queries.read_curve()),
+            "notices": list_advice(notices, self.annotations)
+            + list_loss_advice(self.index, self.queries.read_curve(), changed_at),
             "noticed": {key for notice in notices for key in notice.parties},
             "convergence": self._describe_convergence(),
         }
@@ -382,42 +353,48 @@ class Explorer:
     def _describe_convergence(self) -> list[str]:
         """Return the text for a converged model in parts, of which every second one is a command; else nothing."""
         # The text says how to continue or end the training, which this release cannot do for an old chain.
-        if not is_current_protocol(self.reader.genesis.version) or not read_convergence(self.index):
+        if not is_current_protocol(self.reader.genesis.version) or not self.follower.findings.is_converged:
             return []
 
-        # Viewers must not learn the paths of this machine.
         run = self.annotations.run
-        commands = ANY_CHAIN if run is None else replace(find_commands(run), location="DIR")
+        commands = find_commands(run) if run is not None else ChainCommands(self._place)
+        if not self.is_training():
+            commands = replace(commands, ending="")
         return describe_convergence(self.index.height, commands, self.annotations).split("`")
 
     def _describe_overview(self) -> dict[str, Any]:
         """Return the template values for the part of the overview page that changes with the chain."""
         health = self.describe_health()
         trainers = self.list_trainers()
+        delivered = self._find_delivered()
         return {
             **health,
             "trainers": len(trainers),
             "updates": self.queries.list_latest_updates(NUM_LATEST_ROWS),
             "members": self._list_members(),
             "sites": self.describe_sites(),
-            "rate": self.queries.measure_rate(),
-            "headline": self._find_headline(health["blocks"]),
-            "losses": find_losses(self.index, self.index.height),
-            "delivered": self._describe_delivered(),
+            "headline": self._find_headline(health["blocks"])
+            if delivered is None
+            else self._read_headline(delivered[0]),
+            "delivered": "" if delivered is None else delivered[1],
             "learning_charts": self.draw_learning_curves(TALL_HEIGHT),
             **self._describe_shares(trainers, health["noticed"]),
         }
 
-    def _describe_delivered(self) -> str:
-        if (
-            self.annotations.study is not None
-            and self.index.height == self.annotations.rounds
-            and not self._delivered_sentence
-        ):
+    def _find_delivered(self) -> tuple[int, str] | None:
+        """Return the height of the model that a finished study delivers, and a clause about it; otherwise None."""
+        if self.annotations.study is not None and self.index.height == self.annotations.rounds and not self._delivered:
             # The page already says if the source is unreachable or invalid.
             with suppress(FlobcError), closing(self.reader.reopen()) as reader:
-                self._delivered_sentence = describe_delivered(reader)
-        return self._delivered_sentence
+                self._delivered = (choose_height(reader), describe_delivered(reader))
+        return self._delivered
+
+    def _read_headline(self, height: int) -> Headline | None:
+        """Return the validators' metric of the model of this height, which the next block states."""
+        row = self.queries.read_block(height + 1)
+        if row is None or row["metric"] is None:
+            return None
+        return Headline(self.curves["metric"][0], row["metric"] / SCORE_ONE, height, "validators' data")
 
     def _describe_shares(self, trainers: Collection[bytes], noticed_trainers: Collection[bytes]) -> dict[str, Any]:
         """Return the template values for the grid of each trainer's share of the weight in each round.
@@ -456,6 +433,7 @@ class Explorer:
                 outcomes=self.queries.list_recent_outcomes(member.trainer),
                 has_small_share=member.trainer in small_share_trainers,
                 missed=self.queries.count_missed(member.trainer),
+                is_training=self.is_training(),
                 departure=study.departures.get(member.name, ""),
             )
             standings.append((member, standing))
@@ -469,11 +447,17 @@ class Explorer:
         name = next((name for name, points in tests.items() if points and name != "loss"), chain_metric)
         title = chain_title if name == chain_metric else name
 
-        candidates = [Headline(title, value, height, "test set") for height, value in tests.get(name, ())]
+        candidates = [
+            Headline(title, value, height, "test set, not certified") for height, value in tests.get(name, ())
+        ]
         for row in blocks:
             if name == chain_metric and row["metric"] is not None:
                 candidates.append(Headline(title, row["metric"] / SCORE_ONE, row["height"] - 1, "validators' data"))
         return max(candidates, key=lambda headline: headline.height, default=None)
+
+    def _on_news(self) -> None:
+        if self._get_live_inputs() != self._live_cache_key:
+            self.hub.notify()
 
     def _on_change(self, condition: FollowerStatus) -> None:
         self.hub.notify()

@@ -4,8 +4,9 @@ import asyncio
 import csv
 import io
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
+from itertools import chain, pairwise, starmap, takewhile
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -15,6 +16,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response, StreamingResponse
 
 from flobc.analysis.site_tests import load_site_tests
+from flobc.chain.verdict import Verdict
 from flobc.errors import DataError
 from flobc.explorer.request_handlers import is_own_page, read_height
 from flobc.explorer.sqlite_index import Row
@@ -23,6 +25,7 @@ from flobc.explorer.svg_charts import Point, Series, draw_chart
 from flobc.model_export.export import export_model
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.trust import WEIGHT_ONE
+from flobc.text.spreadsheets import iterate_sheet
 
 MAX_COMPARED_BYTES = 8 * 2**20
 MAX_COLUMNS = 50
@@ -31,12 +34,15 @@ MAX_ROWS = 100_000
 MAX_COMPARISONS = 4
 UPLOAD_TIMEOUT_S = 60.0
 """Number of simultaneous uploads, and the time limit for each. The number is small, because uploads are in memory."""
+AWAIT_VERDICT_S = 30.0
+"""A download waits this long for the verdict on the newest block."""
 BLOCK_COLUMNS = (
-    "height", "header", "parent", "model", "closing", "loss", "metric", "accepted", "rejected", "unused",
-    "seals", "size_bytes", "vote_ms", "defect",
+    "height", "header", "parent", "model", "closing", "validation_loss", "validation_{metric}", "accepted", "rejected",
+    "unused", "seals", "size_bytes", "vote_ms", "defect",
 )  # fmt: skip
 UPDATE_COLUMNS = (
     "height", "update", "trainer", "base", "k", "outcome", "score", "staleness", "weight", "size_bytes", "examples",
+    "name",
 )  # fmt: skip
 MODEL_FILES = {
     "safetensors": "application/octet-stream",
@@ -58,11 +64,14 @@ class TrainingPages:
         rows = self._explorer.queries.read_curve()
         updates = [Series(name, [(row["height"], row[name]) for row in rows]) for name in ("accepted", "rejected")]
         median_s = [(row["height"], row["vote_ms"] / 1000) for row in rows if row["vote_ms"] is not None]
+        is_run = self._explorer.annotations.is_run
         charts = {
             "learning_charts": self._explorer.draw_learning_curves(),
             "updates_chart": draw_chart("Updates in a block", "updates", updates, from_zero=True),
             "vote_chart": draw_chart(
-                "Time from a round's opening to its votes", "seconds", [Series("median", median_s)]
+                "Time from a round's opening to its votes",
+                "simulated seconds" if is_run else "seconds",
+                [Series("median", median_s)],
             ),
         }
 
@@ -92,15 +101,29 @@ class TrainingPages:
         return HTMLResponse(self._explorer.render("compared.html", charts=charts))
 
     async def blocks_csv(self, _: Request) -> Response:
-        """All blocks as CSV, one per line."""
-        rows = self._explorer.queries.stream_blocks()
-        columns = [self._explorer.reader.genesis.metric_name if name == "metric" else name for name in BLOCK_COLUMNS]
-        return _send_csv("blocks.csv", columns, (describe_block_row(row) for row in rows))
+        """The verified blocks as CSV, one per line. The validators' figures are those of the line's own model."""
+        height, verdict = await self._await_verdict()
+        rows = takewhile(lambda row: row["height"] <= height, self._explorer.queries.stream_blocks())
+        columns = [name.format(metric=self._explorer.reader.genesis.metric_name) for name in BLOCK_COLUMNS]
+        return _send_csv("blocks.csv", verdict, columns, starmap(describe_block_row, pairwise(chain(rows, [None]))))
 
     async def updates_csv(self, _: Request) -> Response:
-        """All decided updates as CSV, one per line."""
-        rows = self._explorer.queries.stream_updates()
-        return _send_csv("updates.csv", UPDATE_COLUMNS, (describe_update_row(row) for row in rows))
+        """The decided updates of the verified blocks as CSV, one per line."""
+        height, verdict = await self._await_verdict()
+        rows = takewhile(lambda row: row["height"] <= height, self._explorer.queries.stream_updates())
+        names = self._explorer.annotations.names
+        return _send_csv("updates.csv", verdict, UPDATE_COLUMNS, (describe_update_row(row, names) for row in rows))
+
+    async def _await_verdict(self) -> tuple[int, Verdict]:
+        """Return up to which block the chain is verified, and its verdict. A file must not outlive a page's warning."""
+        explorer = self._explorer
+        checked = await run_in_threadpool(explorer.check.await_height, explorer.index.height, AWAIT_VERDICT_S)
+        verdict = explorer.verdict
+        if checked is None or verdict is None:
+            raise HTTPException(503, "The chain is still being verified; try again when this page has a verdict.")
+        if verdict.state == "forged" or not checked.head:
+            raise HTTPException(503 if verdict.state == "unreachable" else 502, f"{verdict.title}: {verdict.reason}")
+        return checked.height, verdict
 
     async def model(self, request: Request) -> Response:
         """A block's model as a file: the named tensors, the float32 vector that the chain hashes, or the manifest."""
@@ -109,6 +132,10 @@ class TrainingPages:
             raise HTTPException(404, f"A model is available as {', '.join(MODEL_FILES)}, not as {kind[:20]}.")
 
         height = read_height(self._explorer, request.path_params["height"])
+        # An export checks the model against its certified header, so it need not wait for the whole chain's verdict.
+        verdict = self._explorer.verdict
+        if verdict is not None and verdict.state == "forged":
+            raise HTTPException(502, f"{verdict.title}: {verdict.reason}")
         data = await run_in_threadpool(self._read_model, height, kind)
         headers = {"content-disposition": f'attachment; filename="model-{height}.{kind}"'}
         return Response(data, headers=headers, media_type=MODEL_FILES[kind])
@@ -134,24 +161,22 @@ class TrainingPages:
             self._download_lock.release()
 
 
-def describe_block_row(row: Row) -> tuple[object, ...]:
-    """Return a block's values, in the order of ``BLOCK_COLUMNS``.
-
-    Shares are numbers from 0 to 1. Digests are in hex.
-    """
+def describe_block_row(row: Row, next_row: Row | None) -> tuple[object, ...]:
+    """Return a block's values, in the order of ``BLOCK_COLUMNS``. Only the next block has the figures of its model."""
+    loss, metric = (None, None) if next_row is None else (next_row["loss"], next_row["metric"])
     return (
         row["height"], row["digest"].hex(), row["parent"].hex(), row["model"].hex(), row["closing"],
-        _from_millionths(row["loss"]), _from_millionths(row["metric"]), row["accepted"], row["rejected"], row["unused"],
+        _from_millionths(loss), _from_millionths(metric), row["accepted"], row["rejected"], row["unused"],
         row["seals"], row["size_bytes"], row["vote_ms"], row["defect"],
     )  # fmt: skip
 
 
-def describe_update_row(row: Row) -> tuple[object, ...]:
+def describe_update_row(row: Row, names: Mapping[bytes, str]) -> tuple[object, ...]:
     """Return an update's values, in the order of ``UPDATE_COLUMNS``."""
     return (
         row["height"], row["id"].hex(), row["trainer"].hex(), row["base"], row["k"], row["outcome"],
         _from_millionths(row["score"]), row["staleness"], row["weight"] / WEIGHT_ONE, row["size_bytes"],
-        row["examples"],
+        row["examples"], names.get(row["trainer"]),
     )  # fmt: skip
 
 
@@ -162,23 +187,24 @@ def read_curves(data: bytes, metric_name: str) -> dict[str, list[Point]]:
         HTTPException: With status 422, if it is another kind of file or exceeds the limits.
     """
     try:
-        rows = _read_rows(data.decode())
+        rows = _read_rows(data.decode("utf-8-sig"))
         header = next(rows)
         height_column = header.index("height")
-        curve_columns = {"metric": header.index(metric_name), "loss": header.index("loss")}
+        # In a file of FLoBC 3.0, the columns lack the prefix, and a line has the figures of the model before its own.
+        prefix, lag = ("", 1) if "loss" in header else ("validation_", 0)
+        curve_columns = {"metric": header.index(prefix + metric_name), "loss": header.index(f"{prefix}loss")}
 
         points: dict[str, list[Point]] = {name: [] for name in curve_columns}
         for row in rows:
             for name, index in curve_columns.items():
                 if row and row[index]:
-                    # A block's loss and metric are those of the previous block's model.
-                    points[name].append((int(row[height_column]) - 1, float(row[index])))
+                    points[name].append((int(row[height_column]) - lag, float(row[index])))
         return {name: _thin_out(sorted(curve)) for name, curve in points.items()}
     except (UnicodeDecodeError, csv.Error, StopIteration, IndexError, ValueError, OverflowError) as error:
         raise HTTPException(
             422,
-            f"This is not the blocks.csv of an explorer: it must have the columns height, {metric_name} and "
-            f"loss, and at most {MAX_COLUMNS} columns and {MAX_ROWS} rows.",
+            f"This is not the blocks.csv of an explorer: it must have the columns height, validation_{metric_name} "
+            f"and validation_loss, and at most {MAX_COLUMNS} columns and {MAX_ROWS} rows.",
         ) from error
 
 
@@ -229,20 +255,7 @@ def _from_millionths(value: int | None) -> float | None:
     return None if value is None else value / SCORE_ONE
 
 
-def _send_csv(file_name: str, columns: Sequence[str], rows: Iterator[tuple[object, ...]]) -> Response:
+def _send_csv(file_name: str, verdict: Verdict, columns: Sequence[str], rows: Iterable[Sequence[object]]) -> Response:
     """Return a response that streams the rows as a CSV file to download."""
-
-    def write() -> Iterator[str]:
-        buffer = io.StringIO()
-        writer = csv.writer(buffer)
-        writer.writerow(columns)
-        for number, row in enumerate(rows):
-            writer.writerow(row)
-            if number % 200 == 199:  # send 200 rows at a time
-                yield buffer.getvalue()
-                buffer.seek(0)
-                buffer.truncate()
-        yield buffer.getvalue()
-
-    headers = {"content-disposition": f'attachment; filename="{file_name}"'}
-    return StreamingResponse(write(), headers=headers, media_type="text/csv")
+    headers = {"content-disposition": f'attachment; filename="{file_name}"', "x-flobc-verdict": verdict.state}
+    return StreamingResponse(iterate_sheet(chain([columns], rows)), headers=headers, media_type="text/csv")

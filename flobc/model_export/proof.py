@@ -10,9 +10,10 @@ import json
 import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from flobc.adapters.filesystem.stores import MAX_BLOCK_BYTES
 from flobc.analysis.site_table import SiteTable, SiteTotals
@@ -20,12 +21,13 @@ from flobc.chain.annotations import SiteNodes
 from flobc.chain.block_checks import damage_breaks
 from flobc.chain.genesis_file import load_genesis_file
 from flobc.chain.inventory import Inventory, build_inventory, list_files, require_regular_files
-from flobc.chain.model_folder import BLOCKS, FORMAT, GENESIS, MANIFEST, PAGE, RESULTS_MANIFEST, VECTOR
+from flobc.chain.model_folder import BLOCKS, FORMAT, GENESIS, MANIFEST, PAGE, RESULTS_MANIFEST, VECTOR, is_model_folder
 from flobc.chain.model_manifest import certify_headers, read_manifest, read_vector
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.base import STUDY
 from flobc.chain.run_directory import require_usable
 from flobc.chain.trainer_rounds import list_block_trainers
+from flobc.chain.verdict import Verdict, judge_success
 from flobc.chain.verification import require_chain_id
 from flobc.errors import DataError, IncompleteError, ProtocolError, UsageError, VerificationError, VersionError
 from flobc.host.documents import read_document, require_size
@@ -55,6 +57,7 @@ from flobc.study_proof.record_files import (
 )
 from flobc.study_proof.records import Status
 from flobc.study_proof.stored_study import list_proven
+from flobc.text.formatting import show_count
 
 ABSENT = "absent_tensors"
 CONVERTED = "has_converted_tensors"
@@ -113,6 +116,12 @@ class ModelReport:
     files: Inventory
     study: StartedStudy | None
     release: str | None
+
+    @property
+    def verdict(self) -> Verdict:
+        """The one result."""
+        num_missing = self.height - len(self.history.heights)
+        return judge_success(self.files, [f"it lacks {show_count(num_missing, 'block')}"] if num_missing else ())
 
     @property
     def uncertified(self) -> tuple[str, ...]:
@@ -214,18 +223,12 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
         require_regular_files(folder)
     genesis, release = _read_genesis(folder, chain_id)
 
-    height = 0  # for errors, until the manifest is read
-    try:
+    with _breaking(0):
         _require_no_results(folder)
-        manifest, head, claimed_reconfigurations = read_manifest(folder, genesis.version)
-        height = 0 if head is None else head.header.height
-        # The model's own block may be a reconfiguration too, but only earlier ones apply to it.
-        certified_reconfigurations = certify_headers(genesis, claimed_reconfigurations, head)
-        reconfigurations = tuple(item for item in certified_reconfigurations if item.header.height < height)
+    manifest, head, reconfigurations, tensors = _check_weights(folder, genesis)
+    height = 0 if head is None else head.header.height
 
-        _validate_claims(manifest, describe_model(genesis, head, reconfigurations))
-        _validate_encoding(manifest, genesis)
-        tensors = _check_tensors(folder, genesis, manifest)
+    with _breaking(height):
         history = _read_history(folder, genesis, head, reconfigurations)
 
         study = _read_study(folder, genesis, federation_id)
@@ -235,20 +238,9 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
             statuses = read_statuses(study, load_records(Status, study, folder))
 
         _validate_files(manifest["files"], hash_files(folder))
-        _validate_model_files(folder, genesis, manifest)
-    except VersionError:
-        raise
-    except (UsageError, OSError) as error:
-        problem = str(error).partition(";")[0]  # without the advice that follows the semicolon
-        raise VerificationError(height, _RULE, f"{problem}.") from error
 
     if tensors is None:
-        raise IncompleteError(
-            height,
-            "complete verification",
-            f"{VECTOR} is certified, but the manifest says that the model's library converted the other files, so they "
-            "cannot be compared with it; ask for the chain, and export the model yourself.",
-        )
+        raise _build_unproven(height)
 
     report = ModelReport(
         genesis=genesis,
@@ -263,6 +255,82 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
         release=release,
     )
     return replace(report, files=_build_inventory(folder, report))
+
+
+def require_unchanged(export: Path) -> None:
+    """Check that an export has the weights that its header certifies, without reading the blocks that led to it.
+
+    A single file has no proof, so it is only compared with the manifest beside it, if there is one.
+
+    Raises:
+        VerificationError: A weight or the encoding was changed, or nothing proves them.
+        VersionError: This release cannot read the folder.
+    """
+    folder = export if export.is_dir() else export.parent
+    if is_model_folder(folder):
+        genesis, _ = _read_genesis(folder, None)
+        checked = _check_weights(folder, genesis)
+        if checked.tensors is None:
+            raise _build_unproven(checked.manifest["height"])
+        return
+
+    with suppress(OSError, ValueError, RecursionError, LookupError, TypeError, DataError):  # it is no manifest of this
+        manifest_file = export.with_suffix(".json")
+        manifest = json.loads(read_document(manifest_file))
+        digest = manifest["files"][export.name]
+        with export.open("rb") as file:
+            if hashlib.file_digest(file, "sha256").hexdigest() != digest:
+                raise VerificationError(
+                    manifest["height"], _RULE, f"{export.name} was changed after the export, by {manifest_file.name}."
+                )
+
+
+class _Weights(NamedTuple):
+    """A checked manifest, its header, the reconfigurations before that, and its tensors, or None if converted."""
+
+    manifest: Mapping[str, Any]
+    head: CertifiedHeader | None
+    reconfigurations: Reconfigurations
+    tensors: TensorReport | None
+
+
+def _check_weights(folder: Path, genesis: Genesis) -> _Weights:
+    """Check the header's certificate, and against that header all that decides the model's outputs."""
+    with _breaking(0):
+        manifest, head, claimed_reconfigurations = read_manifest(folder, genesis.version)
+    height = 0 if head is None else head.header.height
+
+    with _breaking(height):
+        # The model's own block may be a reconfiguration too, but only earlier ones apply to it.
+        certified_reconfigurations = certify_headers(genesis, claimed_reconfigurations, head)
+        reconfigurations = tuple(item for item in certified_reconfigurations if item.header.height < height)
+
+        _validate_claims(manifest, describe_model(genesis, head, reconfigurations))
+        _validate_encoding(manifest, genesis)
+        tensors = _check_tensors(folder, genesis, manifest)
+        _validate_model_files(folder, genesis, manifest)
+    return _Weights(manifest, head, reconfigurations, tensors)
+
+
+@contextmanager
+def _breaking(height: int) -> Iterator[None]:
+    """Context manager: a file that is wrong or unreadable breaks the rule of a model's folder at this height."""
+    try:
+        yield
+    except VersionError:
+        raise
+    except (UsageError, OSError) as error:
+        problem = str(error).partition(";")[0]  # without the advice that follows the semicolon
+        raise VerificationError(height, _RULE, f"{problem}.") from error
+
+
+def _build_unproven(height: int) -> IncompleteError:
+    return IncompleteError(
+        height,
+        "complete verification",
+        f"{VECTOR} is certified, but the manifest says that the model's library converted the other files, so they "
+        "cannot be compared with it; ask for the chain, and export the model as one .safetensors file.",
+    )
 
 
 def _read_genesis(folder: Path, chain_id: bytes | None) -> tuple[Genesis, str | None]:

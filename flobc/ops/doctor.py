@@ -42,6 +42,7 @@ from flobc.analysis.absences import compute_attendance, read_attendance
 from flobc.analysis.convergence import ChainCommands, describe_convergence
 from flobc.analysis.data_coverage import DataCoverage
 from flobc.analysis.directory_commands import find_commands
+from flobc.analysis.health import Health, compute_stall_s, judge_health, read_health
 from flobc.analysis.problem_notices import Notice, NoticeWatch, list_sentences, read_watch
 from flobc.analysis.recent_rounds import WINDOW
 from flobc.analysis.stalled_round import find_stalled_round
@@ -106,6 +107,8 @@ VOTE_BLOCKS = 20
 MAX_NAMED = 5
 CONVERGENCE = "convergence"
 """The name of the check that says that the model has converged."""
+HEALTH = "health"
+"""The name of the check that says whether the chain trains, or for whom it waits."""
 ATTENDANCE = "attendance"
 """The name of the check that says whether rounds get the updates of enough trainers."""
 _LOG_TAIL_BYTES = 4_096
@@ -426,7 +429,7 @@ def check_progress(
     oldest_record_s, _ = records[0]
     since_s = certified_at_s.get(height, oldest_record_s)
     age_s = max(0.0, now_s - since_s)
-    limit_s = 60 + 5 * client.get_configuration(height + 1).params.sync.round_timeout_ms / 1000
+    limit_s = compute_stall_s(client.get_configuration(height + 1).params)
     if height > 0:
         age = f"block {height} was sealed {age_s:.0f} s ago"
     else:
@@ -673,9 +676,9 @@ def describe_backdoor(validator: str, line: str) -> CheckResult:
 
 
 def check_participation(
-    addresses: tuple[str, ...], genesis: Genesis, root: Path | None = None
+    addresses: tuple[str, ...], genesis: Genesis, root: Path | None = None, rounds: int | None = None
 ) -> Iterator[CheckResult]:
-    """Yield which members have not contributed to recent blocks, and the chain's notices.
+    """Yield the chain's health, which members have not contributed to recent blocks, and the chain's notices.
 
     Raises:
         UsageError: If the TLS files cannot be read.
@@ -697,6 +700,12 @@ def check_participation(
             notices = watch.list_notices() + compute_attendance(state.params, state.core).list_notices()
             yield from check_notices(notices, state.height, annotations)
             yield from check_convergence(watch, root, annotations)
+
+            last_height = rounds or annotations.rounds
+            is_converged = bool(watch.find_convergence())
+            yield check_health(
+                judge_health(client.get_pulse(), state.params, state.height, last_height, is_converged=is_converged)
+            )
         except FlobcError as error:
             yield CheckResult("problem", "participation", str(error))
 
@@ -752,8 +761,16 @@ def check_run(root: Path) -> Iterator[CheckResult]:
                 yield CheckResult("warning", "learning", f"Absent trainers are not shown: {error}")
             yield from check_notices(notices, reader.height, annotations)
             yield from check_convergence(watch, root, annotations)
+            yield check_health(read_health(reader, annotations.rounds, is_converged=bool(watch.find_convergence())))
     except FlobcError as error:
         yield CheckResult("problem", "learning", str(error))
+
+
+def check_health(health: Health) -> CheckResult:
+    """Return a chain's health as ``flobc status`` and the pages give it. Only a long wait is a problem."""
+    if health.is_stalled:
+        return CheckResult("problem", HEALTH, f"{health} See `flobc docs ChainStalled`.")
+    return CheckResult("ok", HEALTH, str(health))
 
 
 def check_notices(notices: Sequence[Notice], height: int, annotations: Annotations) -> Iterator[CheckResult]:
@@ -1006,10 +1023,8 @@ def examine(target: DoctorTarget) -> Iterator[CheckResult]:
         client = None if target.genesis is None else learn_reconfigurations(target.ledgers, target.genesis)
         rounds = target.rounds or find_rounds(target)
         yield from check_kafka(target.kafka, target.genesis, target.root, rounds, client)
-    elif target.ledgers:
-        yield CheckResult(
-            "warning", "progress", "not checked, because blocks have no time; give --kafka and --genesis."
-        )
+    elif target.ledgers and target.genesis is None:
+        yield CheckResult("warning", "progress", "not checked, because the genesis is missing; give --genesis.")
 
     if target.redis is not None:
         yield from check_redis(target.redis, target.genesis, target.root)
@@ -1022,5 +1037,5 @@ def examine(target: DoctorTarget) -> Iterator[CheckResult]:
         yield from check_serving("ledger", target.ledgers)
         yield from check_heads(target.ledgers, target.genesis)
         if target.genesis is not None:
-            yield from check_participation(target.ledgers, target.genesis, target.root)
+            yield from check_participation(target.ledgers, target.genesis, target.root, target.rounds)
             yield from check_open_round(target, target.genesis)

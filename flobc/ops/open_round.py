@@ -16,7 +16,7 @@ _WINDOWS = (200, 5_000)
 """How many of the newest records are read. Two rounds usually fit the first number; many trainers need the second."""
 
 
-def read_open_round(kafka: str, certified_state: ChainState) -> ChainState:
+def read_open_round(kafka: str, certified_state: ChainState, *, if_overdue: bool = True) -> ChainState:
     """Read the open round from the Kafka at this address, and return the state that ``follow_open_round`` gives.
 
     Raises:
@@ -30,10 +30,12 @@ def read_open_round(kafka: str, certified_state: ChainState) -> ChainState:
     def read_last(count: int) -> list[bytes]:
         return [value for _, value in read_newest(settings, topic, count)]
 
-    return follow_open_round(certified_state, read_last)
+    return follow_open_round(certified_state, read_last, if_overdue=if_overdue)
 
 
-def follow_open_round(certified_state: ChainState, read_last: Callable[[int], Sequence[bytes]]) -> ChainState:
+def follow_open_round(
+    certified_state: ChainState, read_last: Callable[[int], Sequence[bytes]], *, if_overdue: bool = True
+) -> ChainState:
     """Return the state with the open round's votes and timeouts, if a validator has seen its deadline pass.
 
     The rules reject the older records, so it does not matter where the reading begins. The result serves only to
@@ -42,6 +44,7 @@ def follow_open_round(certified_state: ChainState, read_last: Callable[[int], Se
     Args:
         certified_state: The state of the newest block. It is returned if the round is in time.
         read_last: Returns at most this many of the log's newest records, oldest first.
+        if_overdue: With False, the open round is followed in any case.
 
     Raises:
         DataError: If the round began before the records that are read, as under a flood.
@@ -65,7 +68,7 @@ def follow_open_round(certified_state: ChainState, read_last: Callable[[int], Se
 
         state = certified_state
         is_overdue = any(timeout_height > height for timeout_height in read_heights(records, Timeout))
-        if is_overdue:
+        if is_overdue or not if_overdue:
             for step in fold_log(state, records):
                 state = step.after
         return state

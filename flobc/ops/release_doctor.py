@@ -20,6 +20,7 @@ from flobc.errors import FlobcError, UsageError
 from flobc.ops.doctor import (
     ATTENDANCE,
     CONVERGENCE,
+    HEALTH,
     WARNING_FILES,
     CheckResult,
     Level,
@@ -72,7 +73,7 @@ def examine_release(release: Release, rounds: int | None = None) -> Iterator[Che
     # Only validators know that they rest. To the ledgers, the chain just stands still.
     rests = any(finding.check == _PROGRESS for finding in node_findings)
     for finding in check_servers(release, workloads, pods, rounds):
-        if not (rests and finding.check == _PROGRESS):
+        if not (rests and finding.check in (_PROGRESS, HEALTH)):
             yield name_release(finding, release, rounds, coverage)
     yield from dict.fromkeys(node_findings)  # a lack of rights gives the same finding for every pod
 

@@ -6,6 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from flobc.errors import DataError
+from flobc.ports.pulse import Pulse
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import Block, CertifiedHeader, Header
 from flobc.protocol.consensus.state_proofs import StateProof
@@ -136,6 +137,9 @@ class LedgerPeer(ModelSource, Protocol):
 
     def list_notices(self, trainers: Sequence[bytes]) -> list[TrainerNotice]:
         """Return the replica's notices about these trainers."""
+
+    def get_pulse(self) -> Pulse:
+        """Return what the replica says about the chain's pace."""
 
     def get_best(self) -> BestModel | None:
         """Return the headers that name the best model, or None. The caller must check them."""

@@ -5,6 +5,7 @@ import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
+from itertools import pairwise, starmap
 from pathlib import Path
 from typing import Any
 
@@ -318,13 +319,21 @@ def write_chain_report(summary: ChainSummary, output: Path, command: str) -> Non
     page = _build_page(summary, pictures, command)
 
     texts = {
-        "blocks.csv": build_rows_csv(blocks),
+        "blocks.csv": build_rows_csv(list(starmap(_align_with_model, pairwise([*blocks, {}])))),
         "trainers.csv": build_rows_csv(trainers),
         "report.json": build_json(_build_json_content(summary, blocks, trainers)),
         "report.md": page,
         "report.html": build_html(f"Chain {summary.chain[:12]}", page, svgs),
     }
     write_files(output, texts)
+
+
+def _align_with_model(row: Mapping[str, Any], next_row: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a block's row with the validators' figures of its own model, which only the next block states."""
+    aligned = {}
+    for name, value in row.items():
+        aligned |= {f"validation_{name}": next_row.get(name)} if name in ("metric", "loss") else {name: value}
+    return aligned
 
 
 def _build_trainer_row(summary: ChainSummary, trainer: TrainerSummary) -> dict[str, Any]:

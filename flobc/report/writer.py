@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
-from flobc.text.formatting import build_csv
+from flobc.text.spreadsheets import build_sheet
 
 
 def write_files(directory: Path, texts: Mapping[str, str]) -> None:
@@ -39,7 +39,7 @@ def build_rows_csv(rows: Sequence[Mapping[str, Any]]) -> str:
 
     zeros = dict.fromkeys(count_titles, 0)
     whole_rows = [plain | zeros | counts for plain, counts in zip(plain_rows, count_rows, strict=True)]
-    return build_csv(plain_titles + count_titles, whole_rows)
+    return build_sheet(plain_titles + count_titles, whole_rows)
 
 
 def _flatten_counts(row: Mapping[str, Any]) -> dict[str, int]:

@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from flobc.analysis import convergence
+from flobc.analysis.health import RESTING_HEIGHT
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.telemetry import Meter
 from flobc.protocol.consensus.presence import is_applicable
@@ -19,7 +20,6 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import Step
 from flobc.protocol.messages import Approve, Forget, Grant, Join, Presence, decode_record, find_kind, verify_message
 
-EARLIEST_HEIGHT = 100
 RESTING_FILE = "resting"
 """Name of a file in a validator's data directory. While the validator rests, it has the chain's height."""
 AWAKE_FILE = "stay-awake"
@@ -43,7 +43,7 @@ class Rest:
         self._directory = directory
         self._meter = meter
         self._scheduler = scheduler
-        self._earliest_height = EARLIEST_HEIGHT
+        self._earliest_height = RESTING_HEIGHT
         self._height: int | None = None  # at which it rests
         self._next_look_ms = 0
         self._show()

@@ -4,6 +4,7 @@ import io
 import json
 import re
 import tokenize
+import zlib
 from dataclasses import dataclass, replace
 
 from flobc.errors import PACKAGES
@@ -167,8 +168,13 @@ def _validate_design(proposal: Proposal) -> None:
 
 
 def name_fold(series: str, held_out: str) -> str:
-    """Return the name of the study of a series that holds out this site."""
-    return f"{series}-{held_out}"
+    """Return the name of the study of a series that holds out this site. A checksum replaces what is too long.
+
+    >>> name_fold("relapse", "south"), name_fold("relapse", "university-hospital-of-the-west")
+    ('relapse-south', 'relapse-university-hosp-6b46f32e')
+    """
+    name = f"{series}-{held_out}"
+    return name if len(name) <= 32 else f"{name[:23]}-{zlib.crc32(name.encode()):08x}"
 
 
 def _validate_agreements(proposal: Proposal) -> None:

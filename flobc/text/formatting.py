@@ -1,10 +1,7 @@
-"""Format tables as Markdown or CSV, and numbers with their nouns."""
+"""Format tables as Markdown, and numbers with their nouns."""
 
-import csv
-import io
 import re
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from collections.abc import Iterable, Sequence
 
 _BYTE_UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")
 
@@ -20,15 +17,6 @@ def _build_row(cells: Sequence[str]) -> str:
     return f"| {' | '.join(escaped)} |"
 
 
-def build_csv(titles: Sequence[str], rows: Iterable[Mapping[str, Any]]) -> str:
-    """Return the text of a CSV file. Missing values become empty cells."""
-    text = io.StringIO()
-    writer = csv.DictWriter(text, titles, lineterminator="\n", restval="")
-    writer.writeheader()
-    writer.writerows(rows)
-    return text.getvalue()
-
-
 def show_count(count: int, thing: str) -> str:
     """Return a number with its noun, such as ``1 trainer`` or ``2 trainers``."""
     return f"{count} {thing}" if count == 1 else f"{count} {thing}s"
@@ -41,6 +29,18 @@ def show_size(size: float) -> str:
         size /= 1024
         exponent += 1
     return f"{size:.1f} {_BYTE_UNITS[exponent]}" if exponent else f"{size:.0f} bytes"
+
+
+def show_duration(seconds: float) -> str:
+    """Return a time in the largest unit of which it has at least two.
+
+    >>> [show_duration(seconds) for seconds in (0.4, 119, 120, 7300, 200_000)]
+    ['0 s', '119 s', '2 min', '2 h', '2 days']
+    """
+    for unit, unit_s in (("days", 86_400), ("h", 3_600), ("min", 60)):
+        if seconds >= 2 * unit_s:
+            return f"{seconds // unit_s:.0f} {unit}"
+    return f"{seconds // 1:.0f} s"
 
 
 def show_text(text: str) -> str:

@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from flobc.adapters.grpc.ledger_client import LedgerClient
-from flobc.runtime.resting import EARLIEST_HEIGHT, RESTING_FILE
+from flobc.analysis.health import RESTING_HEIGHT
+from flobc.runtime.resting import RESTING_FILE
 from flobc.version import __version__
 from tests.support.cluster.cluster import Cluster
 from tests.support.cluster.previous import PREVIOUS_TAG, ROLES
@@ -110,7 +111,7 @@ def test_the_previous_release_is_upgraded_and_continues_its_chain(
 def test_a_default_release_rests_is_pruned_and_outlasts_the_loss_of_redis(release: Release, tmp_path: Path) -> None:
     release.install(tmp_path, SHORT_RETENTION)
     first_rest = wait_for_rest(release, above=0)
-    assert first_rest >= EARLIEST_HEIGHT
+    assert first_rest >= RESTING_HEIGHT
     findings = {each["check"]: each["message"] for each in ask(release, "doctor")["findings"]}
     assert f"rests at block {first_rest}" in findings["progress"]
 

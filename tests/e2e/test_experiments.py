@@ -50,8 +50,8 @@ def test_an_experiment_from_file_to_page(tmp_path: Path, capsys: pytest.CaptureF
     assert {path.name for path in output.glob("*.png")} == {f"one-{number}.png" for number in range(1, 5)}
     assert all((output / f"one-{number}.svg").read_bytes().startswith(b"<?xml") for number in range(1, 5))
 
-    rows = list(csv.DictReader(io.StringIO((output / "report.csv").read_text())))
-    trials = list(csv.DictReader(io.StringIO((output / "trials.csv").read_text())))
+    rows = list(csv.DictReader(io.StringIO((output / "report.csv").read_text("utf-8-sig"))))
+    trials = list(csv.DictReader(io.StringIO((output / "trials.csv").read_text("utf-8-sig"))))
     assert [row["point"] for row in rows] == ["none", "penalty"]
     for row in rows:
         values = [float(trial["final_accuracy"]) for trial in trials if trial["point"] == row["point"]]

@@ -123,7 +123,7 @@ def test_the_file_and_the_folder_predict_like_the_chain(options):
     shutil.rmtree("bert")
     assert main(["model", "predict", "folder", "topics.csv", "--out", "predicted.csv"]) == 0
 
-    rows = list(csv.DictReader(Path("predicted.csv").read_text().splitlines()))
+    rows = list(csv.DictReader(Path("predicted.csv").read_text("utf-8-sig").splitlines()))
     column = "probability law" if from_file.probabilities else "predicted length"
     expected = from_file.probabilities["law"] if from_file.probabilities else list(map(float, from_file.values))
     assert np.ptp(expected) > 0

@@ -78,7 +78,10 @@ def test_a_site_with_flipped_labels_stands_out_wherever_the_run_is_shown(flobc, 
     height = summary["best_height"]
     assert f"Results of the model of height {height}: {Path('run/results.html').absolute()}" in shown
 
-    tables = {each.stem: list(csv.DictReader(each.read_text().splitlines())) for each in Path("run/tables").iterdir()}
+    tables = {
+        each.stem: list(csv.DictReader(each.read_text("utf-8-sig").splitlines()))
+        for each in Path("run/tables").iterdir()
+    }
     flobc(f"model export run --height {height} --out best")
     card = [line.split(" | ") for line in Path("best/README.md").read_text().split("## Results")[1].splitlines()]
     exported = [float(cells[4]) for cells in card if cells[0].endswith(".csv")]

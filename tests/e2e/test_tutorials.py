@@ -80,7 +80,7 @@ def test_most_hospitals_are_better_together_and_the_report_shows_the_larger_ones
     picture = (run.folder / "report" / "sites.svg").read_text()
     assert all(f"{row['site']}, {row['model']}" in picture for row in results)
 
-    rows = list(csv.DictReader((run.folder / "predicted.csv").read_text().splitlines()))
+    rows = list(csv.DictReader((run.folder / "predicted.csv").read_text("utf-8-sig").splitlines()))
     risks = {
         label: [float(row["probability yes"]) for row in rows if row["failure"] == label] for label in ("no", "yes")
     }
@@ -105,6 +105,6 @@ def test_a_folder_of_images_becomes_a_classifier(tmp_path, execute_cheaply, roun
     outcomes = follow(shorten("images", rounds, steps), tmp_path, execute_cheaply)
     run = find_outcome(outcomes, "flobc run")
     assert read_metric(run, "accuracy") > accuracy  # 0.1 by chance
-    rows = list(csv.DictReader((run.folder / "predicted.csv").read_text().splitlines()))
+    rows = list(csv.DictReader((run.folder / "predicted.csv").read_text("utf-8-sig").splitlines()))
     assert len(rows) == 10
     assert sum(row["file"] == f"{row['predicted class']}.png" for row in rows) >= right

@@ -5,6 +5,8 @@ import dataclasses
 import functools
 import hashlib
 import json
+import re
+import time
 from collections.abc import Iterator
 from hashlib import sha256
 from pathlib import Path
@@ -100,24 +102,20 @@ def test_each_page_is_accessible(system: WholeSystem, browser: Browser, scheme: 
 
 def test_the_overview_follows_the_chain_by_itself(system: WholeSystem, page: Page) -> None:
     page.goto("/")
-    expect(page.locator("#connection")).to_contain_text("Live")
     before = int(page.inner_text("#height"))
     system.wait_for_blocks(2)
     page.wait_for_function("before => Number(document.getElementById('height').textContent) >= before + 2", arg=before)
-    expect(page.locator("#rate")).not_to_have_text("-")
 
-    # Content that has the keyboard focus is not replaced.
-    link = page.locator("#live td a").first
-    link.focus()
-    held, name = int(page.inner_text("#height")), link.inner_text()
-    system.wait_for_blocks(3)
-    page.wait_for_function(
-        "async held => (await (await fetch('/blocks.csv')).text()).split('\\n').length > held + 3", arg=held
-    )
-    assert page.evaluate("document.activeElement.textContent") == name
-
-    page.evaluate("document.activeElement.blur()")
+    # It goes on while somebody has clicked a table, and has scrolled it sideways.
+    page.set_viewport_size(PHONE)
+    table = page.locator("#blocks .wide")
+    table.focus()
+    scrolled = table.evaluate("table => { table.scrollLeft = 40; return table.scrollLeft }")
+    held = int(page.inner_text("#height"))
+    system.wait_for_blocks(2)
     page.wait_for_function("held => Number(document.getElementById('height').textContent) > held", arg=held)
+    expect(table).to_be_focused()
+    assert table.evaluate("table => table.scrollLeft") == scrolled > 0
 
 
 def test_blocks_and_updates_are_checked_in_the_browser(system: WholeSystem, page: Page) -> None:
@@ -217,7 +215,7 @@ def test_files_can_be_downloaded(system: WholeSystem, page: Page, tmp_path: Path
         page.get_by_role("link", name="Blocks as CSV").click()
     file = tmp_path / "blocks.csv"
     started.value.save_as(file)
-    rows = list(csv.DictReader(file.open()))
+    rows = list(csv.DictReader(file.open(encoding="utf-8-sig")))
     assert rows[2]["model"] == read_block(system, 3).header.model.hex()
 
     newest = len(rows)
@@ -238,24 +236,41 @@ def test_files_can_be_downloaded(system: WholeSystem, page: Page, tmp_path: Path
     expect(page.locator("#compared svg")).to_have_count(2)
 
 
-def test_the_light_client_verifies_the_chain(page: Page) -> None:
+def test_the_verdict_arrives_without_a_reload(page: Page) -> None:
     page.goto("/verify")
-    page.get_by_role("button", name="Verify").click()
-    expect(page.locator("#progress")).to_contain_text("Valid.")
+    expect(page.locator("#verdict")).to_have_attribute("data-state", "genuine")
+    expect(page.locator("#progress")).to_contain_text("newest header")
 
 
-def test_the_page_shows_when_ledger_or_explorer_fail_and_recover(system: WholeSystem, page: Page) -> None:
+def test_a_page_says_for_whom_the_chain_waits_and_recovers_by_itself(system: WholeSystem, page: Page) -> None:
     page.goto("/")
-    for victim, words in (("ledger-0", "Reconnecting"), ("explorer-0", "Disconnected")):
-        expect(page.locator("#connection.good")).to_contain_text("Live")
-        system.kill(victim)
-        expect(page.locator("#connection.bad")).to_contain_text(words)
-        held = int(page.inner_text("#height"))
-        assert held > 0
-        system.restart()
-        expect(page.locator("#connection.good")).to_contain_text("Live")
-        system.wait_for_blocks(1)
-        page.wait_for_function("held => Number(document.getElementById('height').textContent) > held", arg=held)
+    health = page.locator("#health")
+    faults = (
+        (["validator-1"], r"Waiting\. No block has come for .* of validator-1"),
+        (system.list_names("trainer"), r"Waiting\. No block has come for .*trainer"),
+        (["ledger-0"], r"Not reachable\."),
+    )
+    with system.moving():
+        for names, words in faults:
+            expect(health).to_have_attribute("data-state", re.compile("training|converged"))
+            with system.paused(*names):
+                start_s = time.monotonic()
+                expect(health).to_contain_text(re.compile(words))
+                system.report_recovery(f"the page shows that {', '.join(names)} hang", time.monotonic() - start_s)
+                expect(page.locator("#rate")).to_have_count(0)
+        expect(health).to_have_attribute("data-state", re.compile("training|converged"))
+
+
+def test_a_page_says_that_its_explorer_is_gone_and_recovers_by_itself(system: WholeSystem, page: Page) -> None:
+    page.goto("/")
+    system.kill("explorer-0")
+    expect(page.locator("#connection")).to_contain_text("out of date")
+    expect(page.locator("#connection")).to_be_visible()
+    held = int(page.inner_text("#height"))
+    system.restart()
+    expect(page.locator("#connection")).to_be_hidden()
+    system.wait_for_blocks(1)
+    page.wait_for_function("held => Number(document.getElementById('height').textContent) > held", arg=held)
 
 
 def test_a_block_that_was_forged_in_redis_is_broken(system: WholeSystem, page: Page) -> None:

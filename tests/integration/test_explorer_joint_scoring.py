@@ -10,7 +10,7 @@ from playwright.sync_api import Browser, Route, expect
 from flobc import RunResult, run
 from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.readers import open_chain
-from flobc.explorer import contributions_and_notices
+from flobc.explorer import statements
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
 from flobc.protocol.consensus.state_machine import fold_log
@@ -65,7 +65,8 @@ def test_the_page_has_the_statement_of_the_range(result: RunResult, address: str
         assert f">{row['low']:.4g} to {row['high']:.4g}<" in text
         assert re.search(rf'<tr><td>{row["rank"]}(-\d)?</td><td><a [^>]*href="/trainers/{row["key"]}"', text)
     for query in ("from=4&to=2", "to=99", "from=x"):
-        assert httpx.get(f"{address}/contribution?{query}").status_code == 404
+        answer = httpx.get(f"{address}/contribution?{query}")
+        assert (answer.status_code, '<form action="/contribution"' in answer.text) == (404, True)
 
 
 @pytest.mark.parametrize("last", [1, ROUNDS])
@@ -81,7 +82,7 @@ def test_the_page_has_the_trust_after_the_range_beside_it(result: RunResult, add
 
 
 def test_a_page_says_that_it_sums_only_the_newest_blocks(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(contributions_and_notices, "MAX_ACCOUNTS", 16)
+    monkeypatch.setattr(statements, "MAX_ACCOUNTS", 16)
     assert "covers blocks 5 to 6. This page sums at most 2 blocks" in httpx.get(f"{address}/contribution").text
 
 

@@ -14,7 +14,7 @@ def test_pages_with_names_are_accessible_and_verify(tmp_path):
     export_study(tmp_path / "study.zip", purpose=HOSTILE)
     with exploring(tmp_path / "study.zip") as (explorer, page):
         page.goto("/")
-        page.wait_for_selector(".connection.good")
+        page.wait_for_selector("#verdict:not([data-state=checking])")
         assert page.inner_text(".purpose") == HOSTILE
         assert list_serious_findings(page) == []
         update = explorer.queries.list_latest_updates(1)[0]["id"].hex()

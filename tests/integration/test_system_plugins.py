@@ -57,7 +57,7 @@ def test_the_commands_of_the_tutorial_give_what_it_says(folder: Path) -> None:
     run, _, verified, _ = (execute(warm_up(command), folder) for command in list_commands("attack-and-rule"))
     assert read_metric(run, "accuracy") > 0.85
     assert "10 recomputed" in verified.output
-    rows = csv.DictReader((folder / "results" / "report.csv").read_text().splitlines())
+    rows = csv.DictReader((folder / "results" / "report.csv").read_text("utf-8-sig").splitlines())
     accuracy = {row["point"]: float(row["final_accuracy"]) for row in rows}
     assert accuracy["my drift/mean"] < 40
     assert min(accuracy["my drift/my rule"], accuracy["my drift/median"]) > 80

@@ -237,5 +237,5 @@ def test_the_browser_verifies_blocks_across_changes(system: WholeSystem) -> None
             assert answer.ok, path
 
         page.get_by_role("button", name="Verify").click()
-        expect(page.locator("#progress")).to_contain_text("Valid.", timeout=120_000)
+        expect(page.locator("#verdict")).to_contain_text("Genuine", timeout=120_000)
         assert not complaints

@@ -1,6 +1,7 @@
 """A made chain that a real ledger serves and a real explorer shows; a test makes it grow, lie and fail."""
 
 import dataclasses
+import re
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -174,6 +175,11 @@ class Viewer:
     def close(self) -> None:
         self.client.close()
         self.server.stop()
+
+
+def read_state(page: str, line: str) -> str:
+    """Return the state of a page's ``verdict`` or ``health``."""
+    return re.search(rf'id="{line}"[^>]* data-state="(\w+)"', page)[1]
 
 
 @contextmanager

@@ -8,6 +8,7 @@ from flobc.errors import DataError, UsageError
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.task import Vector
 from flobc.ports.ledger_client import FollowedBlock, TrainerNotice
+from flobc.ports.pulse import Pulse
 from flobc.ports.stores import (
     BlockStore,
     ModelStore,
@@ -92,6 +93,10 @@ class MemoryLedgerPeer:
         """Return what a header's state has about ``keys``, or None."""
         state = self.get_state(header.state)
         return None if state is None else StateTree(decode(CoreState, state)).prove(keys)
+
+    def get_pulse(self) -> Pulse:
+        """Return no times."""
+        return Pulse()
 
     def list_notices(self, trainers: Sequence[bytes]) -> list[TrainerNotice]:
         """Return no notices."""

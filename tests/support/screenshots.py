@@ -32,7 +32,7 @@ def take(page: Page, path: str, file: Path) -> None:
     if page.locator("#checks").count():
         page.wait_for_selector("#checks.good")
     if path == "/":
-        page.wait_for_selector(".connection.good")
+        page.wait_for_selector("#verdict:not([data-state=checking])")
     page.screenshot(path=file)
     print(file)
 

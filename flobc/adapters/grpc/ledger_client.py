@@ -25,6 +25,7 @@ from flobc.adapters.grpc.streaming import DIGEST_BYTES, MAX_ATTACHED_BYTES, MAX_
 from flobc.adapters.grpc.stubs import LedgerStub
 from flobc.errors import DataError, NotFoundError, UsageError
 from flobc.ports.ledger_client import MAX_KEYS, MAX_PAGE, MAX_STUDY_BYTES, FollowedBlock, OnPiece, TrainerNotice
+from flobc.ports.pulse import Pulse
 from flobc.ports.telemetry import NO_PEER_REPORTS, PeerReports
 from flobc.protocol.best_model import BestModel, choose_best
 from flobc.protocol.blocks import EMPTY_BODY, Block, CertifiedHeader, Header, UpdateProof, compute_header_digest
@@ -36,6 +37,7 @@ from flobc.protocol.merkle import verify_inclusion
 from flobc.protocol.roles.light_client import LightClient, require_certified
 from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
 from flobc.protocol.versions import has_other_version
+from flobc.text.formatting import show_text
 
 if TYPE_CHECKING:
     from flobc.learning.task_api.task import Vector
@@ -45,6 +47,10 @@ _LEAF_BYTES = 1 << 14
 """Far above the sizes in an honest proof, which is decoded before it can be checked."""
 _MAX_GENESIS_BYTES = 1 << 24
 """A genesis is decoded unchecked too. With ten thousand named trainers, one has a tenth of this size."""
+_PULSE_S = 3.0
+"""A ledger that needs longer for its pulse counts as unreachable, so that a page soon shows a frozen one."""
+_MAX_AGE_S = 1e10
+_MAX_LACKS = 1_000
 _MAX_NOTICES = 16 * MAX_KEYS
 """More than there are kinds of notices for all trainers of one request."""
 _USUAL_LAG = 2
@@ -203,6 +209,25 @@ class LedgerClient:
             return notices
 
         return ask(self._servers, "the notices", "", attempt) or []
+
+    def get_pulse(self) -> Pulse:
+        """Return what a server says about the chain's pace."""
+
+        def attempt(calls: ServerCalls) -> Pulse:
+            try:
+                answer = calls.GetPulse(ledger_pb2.GetPulseRequest(), timeout=min(self._call_s, _PULSE_S))
+            except grpc.RpcError as error:
+                if error.code() is grpc.StatusCode.UNIMPLEMENTED:
+                    raise NotFoundError("This ledger's release has no pulse.") from error
+                raise
+
+            if not (0 <= answer.age_s < _MAX_AGE_S and 0 <= answer.round_s < _MAX_AGE_S):
+                raise DataError("Its times are impossible.")
+            lacks = show_text(answer.lacks[:_MAX_LACKS])
+            round_s = answer.round_s if answer.HasField("round_s") else None
+            return Pulse(True, answer.age_s, round_s, lacks, answer.is_quiet, answer.is_over)
+
+        return ask(self._servers, "the pulse", "", attempt) or Pulse()
 
     def get_model(self, digest: bytes) -> Vector | None:
         """Return the model with this digest, already checked, as a vector of shape (D,), or None."""

@@ -35,6 +35,7 @@ from flobc.adapters.grpc.stubs import LEDGER, add_service
 from flobc.errors import DataError, NotFoundError, TransientError, UsageError
 from flobc.ports.ledger_client import MAX_PAGE, TrainerNotice
 from flobc.ports.object_store import PART_NAME, ObjectStore
+from flobc.ports.pulse import Pulse
 from flobc.ports.step_prefetch import StepPrefetch
 from flobc.ports.stores import BlockStore, Readable, StateStore
 from flobc.ports.telemetry import NO_PEER_REPORTS, NO_TRACES, SILENCE, Meter, PeerReports, Tracer
@@ -57,6 +58,7 @@ KEPT_TREES = 2
 """The trees of this many newest states stay in memory. A request for an older one does not displace them."""
 
 GetNotices = Callable[[bytes], Sequence[TrainerNotice]]
+GetPulse = Callable[[], Pulse]
 GetBest = Callable[[], BestModel | None]
 
 
@@ -80,6 +82,7 @@ class LedgerServicer:
         get_best: GetBest,
         study: bytes | None,
         get_notices: GetNotices,
+        get_pulse: GetPulse,
         archive: ObjectStore | None,
     ) -> None:
         self._genesis = genesis
@@ -97,6 +100,7 @@ class LedgerServicer:
         self._relay = relay
 
         self._get_notices = get_notices
+        self._get_pulse = get_pulse
         self._checkpoints = EncodedCheckpoints(get_checkpoint)
         self._get_best = get_best
         self._study = study
@@ -247,6 +251,18 @@ class LedgerServicer:
         )
 
     @answering
+    async def GetPulse(
+        self, request: ledger_pb2.GetPulseRequest, context: grpc.aio.ServicerContext
+    ) -> ledger_pb2.GetPulseResponse:
+        """Answer with the chain's pace."""
+        pulse = self._get_pulse()
+        if pulse.age_s is None:
+            raise NotFoundError("This server does not follow the log.")
+        return ledger_pb2.GetPulseResponse(
+            age_s=pulse.age_s, round_s=pulse.round_s, lacks=pulse.lacks, is_quiet=pulse.is_quiet, is_over=pulse.is_over
+        )
+
+    @answering
     async def GetGenesis(self, request: ledger_pb2.GetGenesisRequest, context: grpc.aio.ServicerContext) -> None:
         """Stream block 0."""
         await send_object(context, ledger_pb2.GetGenesisResponse, self._encoded_genesis, "the genesis")
@@ -380,6 +396,7 @@ class LedgerServer(ServiceServer):
         get_best: Returns the headers that name the best model, or None.
         study: The content of the chain's ``study.json``, if it belongs to a study.
         get_notices: Returns the notices about the trainer with a key. It runs on the server's thread.
+        get_pulse: Returns the chain's pace, also on that thread.
         archive: The archive that the ledger writes, or None.
         reports: Learns which clients fill the server.
     """
@@ -399,6 +416,7 @@ class LedgerServer(ServiceServer):
         get_best: GetBest = lambda: None,
         study: bytes | None = None,
         get_notices: GetNotices = lambda _: (),
+        get_pulse: GetPulse = Pulse,
         archive: ObjectStore | None = None,
         reports: PeerReports = NO_PEER_REPORTS,
     ) -> None:
@@ -417,6 +435,7 @@ class LedgerServer(ServiceServer):
             get_best=get_best,
             study=study,
             get_notices=get_notices,
+            get_pulse=get_pulse,
             archive=archive,
         )
 

@@ -277,7 +277,7 @@ EXPLORER = (
     Metric(
         "flobc_web_blocks_behind", "Blocks that the explorer has not processed yet, although the ledgers have them."
     ),
-    Metric("flobc_web_verifications_total", "Verifications that viewers started, by result.", ("result",)),
+    Metric("flobc_web_verifications_total", "Verifications of the chain, by their verdict.", ("result",)),
 )
 SITE = (
     Metric(

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from flobc.adapters.filesystem.stores import encode_model
 from flobc.errors import DataError, FlobcError, RemoteProtocolError
 from flobc.ports.object_store import ObjectStore
+from flobc.ports.pulse import STOPPED, Pulse
 from flobc.ports.stores import Payload
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import EMPTY_BODY, Block, CertifiedHeader
@@ -86,6 +87,8 @@ class ChainReader(ABC):
     """Whether this kind of location stores the log. Ledgers do not, and neither do exports from them."""
     is_excerpt = False
     """Whether the chain may have grown after ``height`` was read. If so, the log can contain later blocks too."""
+    is_served = False
+    """Whether servers send the models, which they may have to compute first."""
     has_states = False
     """Whether this kind of location stores the core state of each block. Otherwise they are computed from the log."""
     checkpoint: Checkpoint | None = None
@@ -120,6 +123,10 @@ class ChainReader(ABC):
     @abstractmethod
     def model(self, digest: bytes) -> Vector | None:
         """Return the model with this digest as a float32 vector of shape (D,), or None if it is not stored."""
+
+    def has_model(self, digest: bytes) -> bool:
+        """Return whether a model may be stored. A subclass that must read it to find out says yes."""
+        return True
 
     def encoded_model(self, digest: bytes) -> memoryview | None:
         """Return a stored model as little-endian float32 bytes, or None."""
@@ -293,6 +300,10 @@ class ChainReader(ABC):
     def read_kept_best(self) -> BestModel | None:
         """Return the unchecked headers of the best model, if they are kept apart from the blocks."""
         return None
+
+    def read_pulse(self) -> Pulse:
+        """Return whether and how fast the chain grows now. Any thread may call this."""
+        return STOPPED
 
     def read_tests(self) -> dict[int, dict[str, float]]:
         """Return ``tests`` as they are stored now."""

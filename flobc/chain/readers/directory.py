@@ -1,6 +1,7 @@
 """Read the chain in a run's directory."""
 
 import math
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property
@@ -8,8 +9,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flobc.adapters.filesystem.atomic_files import open_regular, read_regular
+from flobc.adapters.filesystem.directory_locks import find_holder
 from flobc.adapters.filesystem.record_log import LogReader
-from flobc.adapters.filesystem.stores import MAX_BLOCK_BYTES, FileModels, FilePayloads, get_block_path, read_block
+from flobc.adapters.filesystem.stores import (
+    MAX_BLOCK_BYTES,
+    FileModels,
+    FilePayloads,
+    get_block_name,
+    get_block_path,
+    read_block,
+)
 from flobc.chain.genesis_file import load_genesis_file
 from flobc.chain.inventory import list_files
 from flobc.chain.readers.base import STUDY, ChainReader
@@ -25,6 +34,7 @@ from flobc.chain.seeded_keys import derive_identity, load_key_seed
 from flobc.errors import DataError
 from flobc.old_formats.layouts import decode_stored_genesis
 from flobc.ports.ledger_client import MAX_STUDY_BYTES
+from flobc.ports.pulse import STOPPED, TIMED_BLOCKS, Pulse, compute_round_s
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import Block
 from flobc.protocol.encoding import encode
@@ -108,6 +118,10 @@ class DirectoryReader(ChainReader):
         with self._reporting_damage():
             return self._payloads.get(update)
 
+    def has_model(self, digest: bytes) -> bool:
+        """Return whether a model's file exists now."""
+        return self._models.has(digest)
+
     def encoded_model(self, digest: bytes) -> memoryview | None:
         """Return a stored model as little-endian float32 bytes, or None."""
         with self._reporting_damage(), suppress(FileNotFoundError):
@@ -129,6 +143,20 @@ class DirectoryReader(ChainReader):
     def list_files(self) -> Iterator[str]:
         """Yield the paths of all files in the directory."""
         return list_files(self._root)
+
+    def read_pulse(self) -> Pulse:
+        """Return whether a process has locked the run, and its pace by the times of the newest blocks' files."""
+        if find_holder(self._root) is None:
+            return STOPPED
+
+        height = load_height(self._root)
+        heights = range(max(1, height + 1 - TIMED_BLOCKS), height + 1)
+        try:
+            times_s = [(self._root / "blocks" / get_block_name(each)).stat().st_mtime for each in heights]
+            newest_s = times_s[-1] if times_s else (self._root / "genesis").stat().st_mtime
+        except OSError:
+            return Pulse()
+        return Pulse(age_s=max(0, time.time() - newest_s), round_s=compute_round_s(times_s))
 
     def _open_again(self) -> ChainReader:
         return DirectoryReader(self._root)

@@ -239,6 +239,10 @@ class ExportReader(ChainReader):
         data = self._read(entry, MAX_MODEL_BYTES)
         return None if data is None else decode_payload(data, update, self._label(entry), self.genesis.version)
 
+    def has_model(self, digest: bytes) -> bool:
+        """Return whether the export has a model's entry."""
+        return get_model_entry(digest) in self.list_files()
+
     def encoded_model(self, digest: bytes) -> memoryview | None:
         """Return a stored model as little-endian float32 bytes, or None."""
         data = self._read(get_model_entry(digest), 4 * self.genesis.model.longest_size)  # float32

@@ -17,6 +17,7 @@ from flobc.errors import DataError, OldVersionError, TransientError, UsageError
 from flobc.learning.task_api.task import Vector
 from flobc.ports.ledger_client import LedgerPeer, find_reconfiguration
 from flobc.ports.object_store import ObjectStore
+from flobc.ports.pulse import Pulse
 from flobc.ports.stores import Payload
 from flobc.ports.telemetry import NO_PEER_REPORTS, PeerReports
 from flobc.ports.topics import get_topic_names
@@ -55,6 +56,7 @@ class LedgerReader(ChainReader):
 
     has_log = False
     is_excerpt = True
+    is_served = True
     has_states = True
 
     def __init__(
@@ -184,6 +186,10 @@ class LedgerReader(ChainReader):
     def read_kept_best(self) -> BestModel | None:
         """Return the unchecked headers of the best model that the ledgers keep, or None."""
         return self._ledger.get_best()
+
+    def read_pulse(self) -> Pulse:
+        """Ask a ledger for the chain's pace."""
+        return self._page_client.get_pulse()
 
     def read_tests(self) -> dict[int, dict[str, float]]:
         """Return the test metrics by height."""

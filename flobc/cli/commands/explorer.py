@@ -7,6 +7,8 @@ from pathlib import Path
 
 from flobc.adapters.filesystem.key_files import generate_password
 from flobc.chain.annotations import Annotations
+from flobc.chain.local_system_directory import is_served, is_system_directory
+from flobc.chain.locations import open_segments
 from flobc.chain.model_folder import is_study_folder
 from flobc.chain.offchain_metadata import find_annotations
 from flobc.cli.chain_location import ChainLocation, chain_argument, read_genesis
@@ -58,8 +60,9 @@ def _show_site(location: SiteLocation, host: str, port: int, console: Console) -
 
     with location.open() as client:
         name = read_overview(client).name
+        pages = StewardPages(client, location.describe_options(), location.root)
         password = generate_password()
-        with serving_locally(StewardPages(client, location.describe_options()).resolve, host, port, password) as url:
+        with serving_locally(pages.resolve, host, port, password) as url:
             _announce_and_wait(f"the site {name}", build_link(url, password), console)
 
 
@@ -67,14 +70,18 @@ def _show_results(folder: Path, host: str, port: int, console: Console) -> None:
     """Verify a study's exported folder, and serve its results page until Ctrl-C."""
     from flobc.chain.model_folder import CHAIN  # noqa: PLC0415
     from flobc.explorer.local_pages import serving_locally  # noqa: PLC0415 - loads the web's libraries
-    from flobc.studies.page.results_page import render_results  # noqa: PLC0415
+    from flobc.studies.page.results_page import PAGE, add_verdict, render_results  # noqa: PLC0415
     from flobc.studies.site.steward_pages import find_result  # noqa: PLC0415
     from flobc.studies.site.study_export import verify_export  # noqa: PLC0415
 
     report = verify_export(folder)
     results = report.results
+    files = render_results(results)
+    files[PAGE] = add_verdict(files[PAGE], report.verdict)
+    if report.verdict.state != "genuine":
+        console.warn(f"{report.verdict.title}: {report.verdict.reason.removesuffix('.')}.")
     password = generate_password()
-    with serving_locally(partial(find_result, render_results(results)), host, port, password) as url:
+    with serving_locally(partial(find_result, files), host, port, password) as url:
         console.say("The reports are signed by the federation that the page names; compare its id with a member's.")
         for chain in sorted(folder.rglob(CHAIN)):
             # Anyone can add a file to the folder. An empty text means that no part of the file was verified.
@@ -108,8 +115,16 @@ def _show_chain(location: ChainLocation, genesis_path: Path | None, host: str, p
     if location.release.name is not None and location.addresses:
         annotations = replace(annotations, experiment=location.release.deployed.describe_experiment())
 
+    # A path is verified exactly as by the command, with the log of a system and the files beside an archive.
+    path = location.path
+    open_whole = None if path is None else partial(open_segments, [location.text], lambda: None)
+
+    def is_stopped() -> bool:
+        return path is not None and is_system_directory(path) and not is_served(path)
+
+    pages = Explorer(reader, is_trusted, annotations=annotations, open_segments=open_whole, is_stopped=is_stopped)
     password = generate_password()
-    server = WebServer(Explorer(reader, is_trusted=is_trusted, annotations=annotations), password=password)
+    server = WebServer(pages, password=password)
     try:
         _announce_and_wait(location.describe(reader), build_link(server.start(f"{host}:{port}"), password), console)
     finally:

@@ -1,7 +1,5 @@
 """``flobc model``: export a chain's model, evaluate it, and predict with it."""
 
-import csv
-import io
 import json
 import tempfile
 from collections import deque
@@ -55,7 +53,7 @@ from flobc.learning.task_api.task import DataSource, Splits, Task
 from flobc.learning.tasks.registry import get_agreed_task
 from flobc.model_export.card import NO_TEST_SET
 from flobc.model_export.export import export_folder, export_model
-from flobc.model_export.proof import read_folder_blocks
+from flobc.model_export.proof import read_folder_blocks, require_unchanged
 from flobc.ops.polling import wait_until
 from flobc.preparation.data_shards import find_source
 from flobc.preparation.export_check import require_no_persons
@@ -66,6 +64,7 @@ from flobc.protocol.best_model import get_monitored
 from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis
 from flobc.study_proof.stored_study import read_annotations
+from flobc.text.spreadsheets import format_plain_csv, iterate_sheet
 
 if TYPE_CHECKING:
     from flobc.learning.tasks.training_overlap import Training
@@ -350,6 +349,7 @@ def evaluate(
     if root is not None and is_exported_model(root):
         if data is None or height is not None or task_name:
             raise UsageError(f"{root.name} is one exported model, so it needs --data and takes no --height or --task.")
+        require_unchanged(root)
         results = evaluate_export(root, data, partition_by or "", _read_training(root))
         print_results(results.rows, results.notes, console, results.test_rows)
         return
@@ -521,6 +521,7 @@ def predict(model_file: Path, file: Path, out: Path | None, console: Console) ->
     from flobc.learning.tasks.predict import predict as run_model  # noqa: PLC0415 - loads torch
 
     require_unused(out)
+    require_unchanged(model_file)
     predictions = run_model(model_file, file)
     if console.json:
         probabilities = predictions.probabilities
@@ -533,10 +534,9 @@ def predict(model_file: Path, file: Path, out: Path | None, console: Console) ->
         # Significant digits, so that rows can be ranked by the probability of a very rare class.
         columns[f"probability {name}"] = [f"{share:.6g}" for share in shares]
 
-    text = io.StringIO()
-    csv.writer(text, lineterminator="\n").writerows([list(columns), *zip(*columns.values(), strict=True)])
+    rows = [list(columns), *zip(*columns.values(), strict=True)]
     if out is None:
-        print(text.getvalue(), end="")
+        print(format_plain_csv(rows), end="")
         return
-    write_atomically(out, [text.getvalue().encode()], overwrite=False)
+    write_atomically(out, map(str.encode, iterate_sheet(rows)), overwrite=False)
     console.answer({}, (("written", out), ("predictions", len(predictions.values))))

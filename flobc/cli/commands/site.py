@@ -147,30 +147,38 @@ def _read_dataset(dataset_option: str) -> tuple[str, str]:
 
 
 @site.command(example="site run south --federation oncology.json --id ID")
-@argument("root", DIR)
-@option("--federation", path("FEDERATION"), "its file, which the founder has sent", "file", required=True)
-@option("--id", digest("ID"), "the federation's id; get it from the founder by phone", "expected", required=True)
+@argument("root", DIR, required=False)
+@option("--federation", path("FEDERATION"), "its file, which the founder has sent", "file")
+@option("--id", digest("ID"), "the federation's id; get it from the founder by phone", "expected")
 @option("--metrics", ADDRESS, "serve the site's metrics for Prometheus here")
-def run(root: Path, file: Path, expected: bytes, metrics: str | None, console: Console) -> None:
+def run(root: Path | None, file: Path | None, expected: bytes | None, metrics: str | None, console: Console) -> None:
     """Run the site in DIR until it is stopped. It answers proposals, and runs the studies to which it consents.
 
-    If Kafka needs a password, set FLOBC_KAFKA_PASSWORD or FLOBC_KAFKA_PASSWORD_FILE.
+    Only its first start needs --federation and --id. DIR is the working directory by default. If Kafka needs a
+    password, set FLOBC_KAFKA_PASSWORD or FLOBC_KAFKA_PASSWORD_FILE.
     """
     del console  # the site writes a log
-    SiteDirectory(root).load_policy()
-    options = (f"--dir={root}", f"--federation={file}", f"--id={expected.hex()}", f"--metrics={metrics or ''}")
+    directory = SiteDirectory(root or Path.cwd())
+    directory.load_policy()
+    options = [f"--dir={directory.root}", f"--metrics={metrics or ''}"]
+    if file is not None and expected is not None:
+        options += [f"--federation={file}", f"--id={expected.hex()}"]
+    elif file or expected or directory.find_federation() is None:
+        raise UsageError("To join its federation, the site needs both --federation and --id; ask the founder for them.")
     os.execv(sys.executable, [sys.executable, "-P", "-m", "flobc_site", *options])
 
 
 @site.command(example="site card south")
-@argument("root", DIR)
+@argument("root", DIR, required=False)
 @_size_option
 @option("--address", ADDRESS, "another address, or none (default: as before)")
-def card(root: Path, size: tuple[str, ...], address: str | None, console: Console) -> None:
+def card(root: Path | None, size: tuple[str, ...], address: str | None, console: Console) -> None:
     """Write a new card for the site in DIR, with the data sets of its policy and a new certificate.
 
-    Without --size, sizes stay as they are. A new data set is counted, unless it has a privacy budget.
+    Without --size, sizes stay as they are. A new data set is counted, unless it has a privacy budget. DIR is the
+    working directory by default.
     """
+    root = root or Path.cwd()
     directory = SiteDirectory(root)
     keys = directory.load_secrets()
     card_path = get_card_path(root, keys.name)
@@ -233,5 +241,5 @@ def log(study: str | None, content: bool, location: SiteLocation, console: Conso
 
     if content and not console.json:
         for entry in entries:
-            if entry.event == "published" and entry.content:
+            if entry.event != "asked" and entry.content:
                 print(f"\n{entry.study}, {entry.summary}:\n{json.dumps(entry.content, indent=1)}")

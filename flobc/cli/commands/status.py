@@ -10,6 +10,7 @@ from flobc.adapters.filesystem.directory_locks import find_holder
 from flobc.analysis.absences import Attendance, list_known_trainers, read_attendance
 from flobc.analysis.convergence import ChainCommands, build_release_commands, describe_convergence
 from flobc.analysis.directory_commands import find_commands
+from flobc.analysis.health import read_health
 from flobc.analysis.problem_notices import NoticeWatch, describe_notice, describe_site_table, list_sentences
 from flobc.analysis.stalled_round import find_stalled_round
 from flobc.chain.annotations import Annotations
@@ -81,7 +82,7 @@ def status(location: ChainLocation, console: Console) -> None:
         data["traffic"] = asdict(traffic)
         shown.append(("traffic", traffic))
 
-    stores = {} if path is None else find_records(path)
+    stores = {} if path is None else find_stores(path)
     readers = describe_readers(reader.genesis, reader.light_client.reconfigurations)
     data |= {**describe_stores(stores), "readers": readers}
     shown += [(store, show_record(record)) for store, record in stores.items()]
@@ -108,11 +109,10 @@ def status(location: ChainLocation, console: Console) -> None:
     data["notices"] = [describe_notice(notice, annotations) for notice in notices]
     shown += [("notice", sentence) for sentence in list_sentences(notices, annotations)]
 
+    health = read_health(reader, annotations.rounds, is_converged=bool(watch.find_convergence()))
     stall = describe_stall(reader, path)
-    data |= stall
-    shown += describe_fields(stall)
-
-    data["converged"] = bool(watch.find_convergence())
+    data |= {"health": asdict(health), **stall, "converged": bool(watch.find_convergence())}
+    shown += [("health", str(health)), *describe_fields(stall)]
     if data["converged"] and has_rules:
         commands = find_chain_commands(location)
         shown.append(("converged", describe_convergence(reader.height, commands, annotations, coverage)))
@@ -234,6 +234,15 @@ def find_attendance(reader: ChainReader) -> Attendance | None:
     except FlobcError as error:
         Console().warn(f"Absent trainers are not shown: {error}")
         return None
+
+
+def find_stores(root: Path) -> dict[str, UsageRecord]:
+    """Return how full the stores of a system are. Its own Kafka has the figures of the disk that it shares."""
+    records = find_records(root)
+    # Kafka counts a disk's reserved blocks as used, and `df` does not, so the one disk would have two sizes.
+    if "disk" in records and (root / "kafka").exists() and (root / "kafka").stat().st_dev == root.stat().st_dev:
+        records |= {store: records["disk"] for store in records if store.startswith("kafka")}
+    return records
 
 
 def describe_stores(records: Mapping[str, UsageRecord]) -> dict[str, object]:

@@ -3,6 +3,7 @@
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -30,6 +31,7 @@ from flobc.studies.rules.disclosure import describe_misfit
 from flobc.studies.site.dataset_sizes import compare_with_data
 from flobc.studies.site.overview import Overview, StudyView
 from flobc.studies.site.public_files import copy_results, read_outcome_proof, read_overview
+from flobc.studies.site.report_preview import show_figures
 from flobc.studies.site.requests import Approve, CheckAgain, Decline
 from flobc.studies.site.review import (
     SHORT_DIGEST,
@@ -42,7 +44,6 @@ from flobc.studies.site.review import (
     read_review,
     show_check,
     show_code,
-    show_figures,
     show_progress,
     show_terms,
 )
@@ -318,7 +319,7 @@ def _confirm(name: str, reviews: list[Review], console: Console) -> None:
 
 @study.command(example='study decline relapse --reason "Our patients did not agree to this" --dir south')
 @argument("name", NAME)
-@option("--reason", SENTENCE, "a sentence that all members see (default: one word about a failed check)")
+@option("--reason", SENTENCE, "a sentence that all members see (default: a word on a failed check, or a question)")
 @site_options
 def decline(name: str, reason: str | None, location: SiteLocation, console: Console) -> None:
     """Decline the study NAME, or withdraw from it. Updates that the site has published stay in the model.
@@ -331,7 +332,8 @@ def decline(name: str, reason: str | None, location: SiteLocation, console: Cons
         is_reviewed = any(view.is_reviewed for view in views)
         if not is_reviewed:  # a reviewed study can always be declined, which revokes the approval of its code
             views = _select_open(overview, views, "cannot decline")
-        requests = [Decline(view.digest, _choose_reason(reason, views)) for view in views]
+        reason = _choose_reason(reason, views, console)
+        requests = [Decline(view.digest, reason) for view in views]
 
         if not overview.is_running(int(time.time())):
             for request in requests:
@@ -351,14 +353,24 @@ def decline(name: str, reason: str | None, location: SiteLocation, console: Cons
     )
 
 
-def _choose_reason(user_reason: str | None, views: list[StudyView]) -> str:
-    """Return the reason for declining: the user's ``--reason``, or else one from the last finding of the check."""
+def _choose_reason(user_reason: str | None, views: list[StudyView], console: Console) -> str:
+    """Return the reason for declining: the user's own, or else one from the last finding of the check."""
     findings = [finding for view in views if view.check for finding in view.check.findings if finding.level != "note"]
-    if user_reason is None and not findings:
-        raise UsageError("The other members need to know why the site declines; give a --reason.")
-    with explaining("The site cannot decline"):
-        validate_text("the reason", user_reason or "")
-    return user_reason or describe_misfit(findings[-1])
+    if user_reason is None and findings:
+        return describe_misfit(findings[-1])
+    return _require_reason(user_reason, "the site declines", console)
+
+
+def _require_reason(given: str | None, event: str, console: Console) -> str:
+    """Return the given reason, or ask for one at the terminal. It is signed, and stays on the board for good."""
+    if given is None and not console.json and sys.stdin.isatty():
+        with suppress(EOFError):
+            given = input(f"All members will read why {event}. Type one sentence: ").strip()
+    if not given or given in ("WHY", "TEXT"):  # the placeholders of the help and the manual
+        raise UsageError(f"The other members need to know why {event}; give a --reason in your own words.")
+    with explaining("The reason cannot be published"):
+        validate_text("it", given)
+    return given
 
 
 study.add_command(start)
@@ -366,13 +378,14 @@ study.add_command(start)
 
 @study.command(example='study stop relapse --reason "The learning rate is too high" --dir north')
 @argument("name", NAME)
-@option("--reason", SENTENCE, "a sentence that all members see", required=True)
+@option("--reason", SENTENCE, "a sentence that all members see (default: the command asks)")
 @site_options
-def stop(name: str, reason: str, location: SiteLocation, console: Console) -> None:
+def stop(name: str, reason: str | None, location: SiteLocation, console: Console) -> None:
     """End this site's study NAME at all sites, without a model. Before its start, this frees the name."""
     with location.open() as client:
         overview = read_running(client)
         views = find_studies(overview, name)
+        reason = _require_reason(reason, "the study stops", console)
         unfinished = [view for view in views if view.stage in ("proposed", "running")]
         for view in reversed(unfinished or views):
             overview = ask_site(client, Stop(view.digest, reason))

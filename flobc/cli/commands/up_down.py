@@ -68,7 +68,12 @@ _REFUSED = {flag: reason for flag, reason in NOT_FOR_SYSTEMS.items() if flag != 
 )
 @option("--ledgers", whole(1), "number of ledgers (default: 1)", section=_SERVICES)
 @option("--trainers-per-process", whole(1), "number of trainers per process (default: 1)", section=_SERVICES)
-@flag("--no-explorer", "run without the explorer, which shows the chain as web pages", section=_SERVICES)
+@flag(
+    "--explorer/--no-explorer",
+    "whether the explorer shows the chain as web pages (default: as before, or yes)",
+    default=None,
+    section=_SERVICES,
+)
 @flag("--traces", "write traces to DIR/traces; services that already run are not affected", section=_SERVICES)
 @option("--keep-blocks", whole(1), "move older blocks than this many to DIR/archive", section=_SERVICES)
 @flag("--forget-updates", "let Kafka delete old updates; old models can then not be recomputed", section=_SERVICES)
@@ -87,7 +92,7 @@ def up(
     rounds: int | None,
     ledgers: int | None,
     trainers_per_process: int | None,
-    no_explorer: bool,
+    explorer: bool | None,
     traces: bool,
     keep_blocks: int | None,
     forget_updates: bool,
@@ -120,13 +125,15 @@ def up(
             settings, task = resolve(given, purpose="system")
             create_system(root, settings, task, ledgers or 1, slowdowns=slowdowns)
 
+        if explorer is None:
+            explorer = not is_system_directory(root) or bool(load_plan(root).explorer)
         try:
             plan = start_system(
                 root,
                 ledgers or 1,
                 console.say,
                 trainers_per_process=trainers_per_process or 1,
-                explorer=not no_explorer and has_extra("explorer"),
+                explorer=explorer and has_extra("explorer"),
                 traces=traces,
                 keep_updates=not forget_updates,
                 keep_blocks=keep_blocks or 0,  # 0 keeps all blocks

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 from flobc.analysis.problem_notices import describe_site_table
 from flobc.analysis.site_table import SiteTotals
 from flobc.chain.annotations import SiteNodes
-from flobc.chain.block_checks import damage_breaks
 from flobc.chain.locations import open_segments
 from flobc.chain.model_folder import is_model_folder, is_study_folder
 from flobc.chain.offchain_metadata import load_sites
@@ -21,6 +20,7 @@ from flobc.chain.readers import ChainReader
 from flobc.chain.readers.base import STUDY
 from flobc.chain.run_directory import SITE_NODES
 from flobc.chain.trainer_rounds import describe_trainer_rounds
+from flobc.chain.verdict import judge_error
 from flobc.chain.verification import (
     VerifyReport,
     count_blocks,
@@ -29,7 +29,7 @@ from flobc.chain.verification import (
     require_complete,
     require_head,
 )
-from flobc.chain.verify_segments import Segment, verify_segments
+from flobc.chain.verify_segments import Segment
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options
 from flobc.cli.click_extensions import argument, bundle, command, flag, option
 from flobc.cli.inventory_report import describe_files, show_verdict
@@ -48,6 +48,7 @@ from flobc.errors import IncompleteError, UsageError, VerificationError
 from flobc.host.process_memory import keep_freed_memory
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.versions import is_current_protocol
+from flobc.study_proof.verifier import find_proven_study, verify_with_study
 
 if TYPE_CHECKING:
     from flobc.adapters.grpc import TlsSettings
@@ -157,27 +158,25 @@ def _verify_chain(
     """
     with _answering_failure(console):
         require_chain_id(reader.genesis, pins.chain_id)
-        with damage_breaks(0, "STUDY-11"):  # a damaged study.json is reported as a violation at the genesis
-            study = _find_study(reader, pins.federation)
+        study = find_proven_study(reader, pins.federation)
         pins.require_version(study)
 
         sites = _list_sites(study, path)
         totals = SiteTotals()
         table = None
 
-        def check(segment: ChainReader) -> list[str]:
-            """Check one part against the study, add its blocks to the table of sites, and return the proven files."""
+        def add_to_table(segment: ChainReader) -> None:
             nonlocal table
-            proven_files = _check_study(study, segment)
             if sites and segment.height > totals.height:
                 totals.catch_up(segment, segment.height)
                 params = segment.light_client.get_configuration(segment.height).params
                 table = totals.build_table(params, sites, segment.genesis.metric_name)
-            return proven_files
 
         keep_freed_memory()  # every block needs arrays of the same sizes
         with show_steps("verifying", console) as progress:
-            report = verify_segments(segments, full=full, progress=progress, check=check, head=pins.head)
+            report = verify_with_study(
+                segments, study, full=full, head=pins.head, progress=progress, on_segment=add_to_table
+            )
         for warning in report.warnings:
             console.warn(warning)
         _require_complete(report, study)
@@ -187,7 +186,9 @@ def _verify_chain(
     if path is not None:
         path_prefix = f"{path if path.is_dir() else path.parent}/"
     shown = [
-        *show_verdict("a chain, not an exported model or results", report.files, path_prefix),
+        *show_verdict(
+            report.judge(path_prefix), "a chain, not an exported model or results", report.files, path_prefix
+        ),
         *show_report(report, reader.genesis, full=full),
     ]
     if study is not None:
@@ -227,7 +228,7 @@ def _get_source(location: ChainLocation) -> str | Callable[[], ChainReader]:
 def _describe_report(report: VerifyReport) -> dict[str, object]:
     data = dataclasses.asdict(report) | {"chain": report.chain.hex(), "head": report.head.hex()}
     data["files"] = describe_files(report.files)
-    return {"verified": True, "kind": "chain", **data, "complete": report.complete}
+    return {"verified": True, "verdict": report.verdict.state, "kind": "chain", **data, "complete": report.complete}
 
 
 def _require_complete(report: VerifyReport, study: StartedStudy | None) -> None:
@@ -246,32 +247,6 @@ def _list_sites(study: StartedStudy | None, path: Path | None) -> tuple[SiteNode
     from flobc.study_proof.chain_study import build_annotations  # noqa: PLC0415
 
     return build_annotations(study).sites
-
-
-def _find_study(reader: ChainReader, federation: bytes | None) -> StartedStudy | None:
-    """Return the study that a chain proves, or None if it has none. With a pinned ``federation``, it must have one."""
-    study = None
-    if reader.study_proof is not None:
-        from flobc.study_proof.stored_study import find_study  # noqa: PLC0415
-
-        study = find_study(reader, federation)
-
-    if study is None and federation is not None:
-        raise VerificationError(
-            0, "STUDY-11", f"{reader.name} has no study.json, so nothing ties this chain to a federation."
-        )
-    return study
-
-
-def _check_study(study: StartedStudy | None, reader: ChainReader) -> list[str]:
-    """Check a part of a study's chain against the consents, and return the files that this proves."""
-    if study is None:
-        return []
-    from flobc.study_proof.stored_study import find_study, list_proven, require_consented  # noqa: PLC0415
-
-    require_consented(study, reader)
-    with damage_breaks(0, "STUDY-11"):
-        return list_proven(reader.study_proof) if reader.study_proof and find_study(reader) else []
 
 
 def _advise_recomputing(study: StartedStudy) -> str:
@@ -342,7 +317,8 @@ def _answering_failure(console: Console) -> Iterator[None]:
         yield
     except VerificationError as error:
         if console.json:
-            console.answer({"verified": False, "height": error.height, "rule": error.rule, "message": str(error)})
+            failure = {"height": error.height, "rule": error.rule, "message": str(error)}
+            console.answer({"verified": False, "verdict": judge_error(error).state, **failure})
         raise
 
 

@@ -7,6 +7,9 @@ import {
 import { checkCertificate, findValidators } from "./seals.js";
 
 class Broken extends Error {}
+class Unfetched extends Error {}
+
+const RETRY_MS = 2000;
 
 function require(holds, sentence) {
   if (!holds) throw new Broken(sentence);
@@ -136,14 +139,15 @@ function mark(kind, word, sentence) {
 }
 
 async function get(address) {
-  const answer = await fetch(address);
-  if (!answer.ok) throw new Error(`the server answers ${answer.status}`);
+  const answer = await fetch(address).catch(() => null);
+  // With this header, the explorer says that its source has served invalid data. Any other failure says nothing about the block.
+  if (answer?.headers.has("x-invalid-data")) throw new Broken("the source serves invalid data");
+  if (!answer?.ok) throw new Unfetched();
   return answer;
 }
 
 async function check() {
-  const { kind, bytes } = document.getElementById("checks").dataset;
-  mark("", "Checking in your browser", "…");
+  const { kind, bytes, defect } = document.getElementById("checks").dataset;
   try {
     const [bytesResponse, genesisResponse] = await Promise.all([get(bytes), get("/genesis")]);
     const genesis = new Uint8Array(await genesisResponse.arrayBuffer());
@@ -151,11 +155,15 @@ async function check() {
     const encoded = await bytesResponse.json();
     if (encoded.old) useOldLayouts(encoded.old);
     const sentence = await checkPage(encoded, genesis);
-    mark("good", "Verified in your browser:", `${sentence}.`);
+    const scope = kind === "block" ? "It has not checked votes, updates' signatures or the model" : "It has not checked signatures of votes or of the update";
+    if (defect === undefined) mark("good", "Verified in your browser:", `${sentence}. ${scope}; the verdict above covers these.`);
+    else mark("", "Your browser checks less,", `and finds that ${sentence}. ${scope}.`);
   } catch (error) {
-    if (error instanceof TypeError) mark("", "Not checked:", "the bytes cannot be fetched; reload the page.");
-    else mark("bad", "BROKEN:", `${error.message}.`);
+    if (!(error instanceof Unfetched)) return mark("bad", "BROKEN:", `${error.message}.`);
+    mark("", "Not checked yet:", "the bytes cannot be fetched; trying again.");
+    setTimeout(check, RETRY_MS);
   }
 }
 
+mark("", "Checking in your browser", "…");
 check();

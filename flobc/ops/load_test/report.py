@@ -29,7 +29,8 @@ from flobc.ports.scaler import SCALED_ROLES
 from flobc.report.confidence_intervals import INTERVALS, NOT_NEGATIVE, Estimate, estimate_mean, get_interval
 from flobc.report.plots import AxisLabels, Line, Panel, draw_lines
 from flobc.report.writer import build_json, write_files
-from flobc.text.formatting import build_csv, build_table, show_count
+from flobc.text.formatting import build_table, show_count
+from flobc.text.spreadsheets import build_sheet
 
 QUIET_SHARE = 0.05
 """Machines count as quiet if other processes use at most this share of their processors."""
@@ -341,7 +342,7 @@ def _build_csv(results: LoadResults) -> str:
             del row[name]
             row |= {f"{name}_{role}": value for role, value in getattr(point, name).items()}
         rows.append(row)
-    return build_csv([*_TITLES, *(f"cores_{role}" for role in results.roles)], rows)
+    return build_sheet([*_TITLES, *(f"cores_{role}" for role in results.roles)], rows)
 
 
 def describe_point(point: StepResult) -> dict[str, object]:

@@ -23,7 +23,8 @@ from flobc.research.experiments.statistics import (
     build_trust_curves,
 )
 from flobc.research.experiments.trials import Failure, list_combinations
-from flobc.text.formatting import build_csv, build_table, show_count
+from flobc.text.formatting import build_table, show_count
+from flobc.text.spreadsheets import build_sheet
 from flobc.version import __version__
 
 _ACCURACY = "test accuracy (%)"
@@ -294,8 +295,8 @@ def write_report(
 
     pictures = list(_draw_all(directory, all_results))
     texts = {
-        f"{REPORT}.csv": build_csv(point_titles, point_rows),
-        "trials.csv": build_csv(trial_titles, trial_rows),
+        f"{REPORT}.csv": build_sheet(point_titles, point_rows),
+        "trials.csv": build_sheet(trial_titles, trial_rows),
         f"{REPORT}.json": build_json(_build_json_content(name, experiment, point_rows, summary.verdicts)),
         f"{REPORT}.md": _build_markdown(name, experiment, all_results, pictures, summary),
     }

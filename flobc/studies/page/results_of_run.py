@@ -90,6 +90,7 @@ def measure_run(run: RunResult, title: str, *, with_alone: bool) -> Results:
         notes=tuple(notes),
         provenance=(("chain", run.state.chain.hex()), ("model", f"height {height}"), ("signatures", _UNSIGNED)),
         warnings=warnings,
+        unit="examples" if table is None else "patients",
     )
 
 

@@ -4,21 +4,27 @@ This module can be imported without the extra ``results``, so that ``flobc verif
 """
 
 import base64
+import html
 from importlib.resources import files
 from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.chain.model_folder import PAGE
+from flobc.chain.verdict import Verdict
 from flobc.errors import DataError, MissingExtraError
 from flobc.extras import require_extras
 from flobc.studies.results.results import Results, SiteResult
+from flobc.text.spreadsheets import BYTE_ORDER_MARK
 
 __all__ = [
     "FILES",
+    "OLDEST_RENDERED",
     "PAGE",
     "TABLES",
     "Results",
     "SiteResult",
+    "add_to_top",
+    "add_verdict",
     "check_results",
     "render_results",
     "summarise_results",
@@ -26,6 +32,8 @@ __all__ = [
 ]
 
 TABLES = "tables"
+OLDEST_RENDERED = 3
+"""The oldest page format that this release can render, and so compare."""
 _SHEETS = ("flow", "table1", "performance", "heterogeneity", "calibration", "constant", "alone", "sites")
 FILES = (PAGE, *(f"{TABLES}/{name}.csv" for name in _SHEETS))
 """All files that results may have."""
@@ -61,7 +69,27 @@ def render_results(results: Results) -> dict[str, bytes]:
     )
 
     sheets = {f"{TABLES}/{name}.csv": table.encode_csv() for name, table in tables.items()}
+    if results.page_format < 4:
+        sheets = {name: sheet.removeprefix(BYTE_ORDER_MARK.encode()) for name, sheet in sheets.items()}
     return {PAGE: page.encode(errors="replace"), **sheets}
+
+
+def add_verdict(page: bytes, verdict: Verdict) -> bytes:
+    """Return a rendered page with the verdict on its folder at the top. A stored page cannot vouch for itself."""
+    colour = "#106b47" if verdict.state == "genuine" else "#b3261e"
+    detail = (
+        f": {verdict.reason.removesuffix('.')}" if verdict.reason else ", by flobc verify when this page was opened"
+    )
+    notice = (
+        f'<p id="verdict" data-state="{verdict.state}" style="border: 2px solid {colour}; padding: .5rem 1rem">'
+        f'<b style="color: {colour}">{verdict.title}</b>{html.escape(detail)}.</p>'
+    )
+    return add_to_top(page, notice)
+
+
+def add_to_top(page: bytes, markup: str) -> bytes:
+    """Return a rendered page that begins with this HTML."""
+    return page.replace(b"<main>", b"<main>\n" + markup.encode(errors="replace"), 1)
 
 
 def write_page(results: Results, folder: Path) -> None:

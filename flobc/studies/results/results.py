@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from typing import Literal
 
+from flobc.protocol.versions import PAGE_FORMAT
 from flobc.studies.results.figures import SiteFigures
 
 StudyKind = Literal["description", "training", "validation", "leave-one-site-out"]
@@ -35,7 +36,8 @@ class SiteResult:
 class Results:
     """A study's results. ``methods`` and ``notes`` are sentences; ``provenance`` has titles with their values.
 
-    ``warnings`` are the sentences that come before any result.
+    ``warnings`` are the sentences that come before any result. ``page_format`` is that of the page to render; only
+    a verifier asks for an earlier one (RESULTS-13). ``unit`` is what the first sentences call the measured.
     """
 
     title: str
@@ -46,3 +48,5 @@ class Results:
     notes: tuple[str, ...] = ()
     provenance: tuple[tuple[str, str], ...] = ()
     warnings: tuple[str, ...] = ()
+    page_format: int = PAGE_FORMAT
+    unit: str = "patients"

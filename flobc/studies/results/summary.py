@@ -318,7 +318,7 @@ class PerformanceSummary:
             return [self._describe_patient_count()]
 
         sentences = [
-            self._describe_small_sample(stratum.pooled) + self._state_result(stratum)
+            self._describe_small_sample(stratum.pooled) + self._state_result(stratum) + self._state_gain(stratum.pooled)
             for stratum in self.strata
             if stratum.pooled.measured
         ]
@@ -444,11 +444,11 @@ class PerformanceSummary:
 
     def _describe_small_sample(self, line: Line) -> str:
         """Return a sentence if a result rests on very few patients, events or non-events, or else an empty text."""
-        counts = {"patients": line.patients}
+        counts = {self.results.unit: line.patients}
         if self.kind in ("binary", "survival") and line.events is not None:
             counts["events"] = line.events
             if self.kind == "binary":
-                counts["patients without the event"] = line.patients - line.events
+                counts[f"{self.results.unit} without the event"] = line.patients - line.events
 
         smallest_group = min(counts, key=counts.__getitem__)
         return (
@@ -462,7 +462,7 @@ class PerformanceSummary:
         line = stratum.pooled
         estimate = line.estimate(self.main)
         assert estimate is not None  # Performance requires the main metric
-        unit = "validation examples" if self.is_of_script else "test patients"
+        unit = "validation examples" if self.is_of_script else f"test {self.results.unit}"
         result = (
             f"{self.get_title(self.main)} was {show_interval(estimate, '95 % CI ')} in {line.patients:,} {unit} "
             f"at {show_count(len(line.measured), 'site')} {stratum.clause}"
@@ -485,11 +485,20 @@ class PerformanceSummary:
                 else f"The {result}, which is better than {rival}."
             )
         if verdict == "worse":
-            return f"For these patients nothing was learnt: the {result}, which is worse than {rival}."
+            return f"For these {self.results.unit} nothing was learnt: the {result}, which is worse than {rival}."
         return (
-            f"As far as these patients show, nothing was learnt: the {result}, which is not clearly better than "
-            f"{rival}{f', and {brier_clause}' if has_worse_brier else ''}."
+            f"As far as these {self.results.unit} show, nothing was learnt: the {result}, which is not clearly "
+            f"better than {rival}{f', and {brier_clause}' if has_worse_brier else ''}."
         )
+
+    def _state_gain(self, line: Line) -> str:
+        """Return a sentence on whether the model beats training alone, or an empty text if nobody compared that."""
+        verdict = self.judge(line, self.main, "minus_alone")
+        if verdict is None or self.results.page_format < 4:
+            return ""
+        compared = _show_part(len(line.narrow(self.main, "minus_alone").measured), len(line.measured))
+        words = "not clearly different from" if verdict == "unclear" else f"{verdict} than"
+        return f" Over {compared}, it is {words} what each site has trained alone."
 
     def _list_calibration_cautions(self, stratum: Stratum) -> Iterator[str]:
         """Yield the cautions about the calibration of a group of sites.

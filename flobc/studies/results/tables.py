@@ -1,15 +1,21 @@
 """Build the tables of a results page, from which both its HTML and its CSV files are written (RESULTS-11)."""
 
-import csv
-import io
 import math
-import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from datetime import date, timedelta
 from typing import Literal
 
-from flobc.studies.results.figures import EXCLUSIONS, Cell, Characteristic, MetricName, Moments, SiteFigures
+from flobc.studies.results.count_texts import (
+    ABSENT,
+    FLOW_TITLES,
+    HIDDEN,
+    Bounds,
+    read_cell,
+    read_flow,
+    show_bounds,
+    show_moments,
+)
+from flobc.studies.results.figures import Characteristic, MetricName, Moments, SiteFigures
 from flobc.studies.results.pooling import Interval, compute_interval, get_outcome_scale, get_scale
 from flobc.studies.results.results import Results, SiteResult
 from flobc.studies.results.summary import (
@@ -20,25 +26,12 @@ from flobc.studies.results.summary import (
     show_numbers,
     show_value_and_ends,
 )
+from flobc.text.spreadsheets import iterate_sheet
 
-HIDDEN = "hidden"
-ABSENT = "n/a"
-_FORMULA = re.compile(r"(^|[;\t\r\n])(?=[\s\"]*[=+@-])")
-"""Where a spreadsheet would begin a formula. In many countries it splits lines at semicolons."""
-_NEGATIVE_NUMBER = re.compile(r"-[\d.]+(e[+-]\d+)?( \([\d.]+\)†?)?")
-_FLOW_TITLES = {
-    "ineligible": "Excluded: not eligible",
-    "without_outcome": "Excluded: no outcome",
-    "patients": "Included",
-    "train": "Training",
-    "validation": "Choice of the model",
-    "test": "Test",
-}
 _BIASED_GAP = "not pooled, because sites with few events are missing"
 _VERDICTS = {"better": "better", "worse": "worse", "unclear": "not clearly different", None: ABSENT}
 
 Value = str | Interval
-Bounds = tuple[int, int] | None
 
 
 @dataclass(frozen=True)
@@ -59,7 +52,7 @@ class ResultTable:
     rows: tuple[Row, ...]
 
     def encode_csv(self) -> bytes:
-        """Return the table with three columns for each interval, and without any text that reads as a formula."""
+        """Return the table with three columns for each interval."""
         interval_columns = {
             index for row in self.rows for index, cell in enumerate(row.cells) if isinstance(cell, Interval)
         }
@@ -84,21 +77,13 @@ class ResultTable:
 
         # Leave out the columns that are empty in every row.
         used_columns = [index for index in range(len(lines[0])) if any(line[index] for line in lines[1:])]
-        file = io.StringIO()
-        csv.writer(file, lineterminator="\n").writerows(
-            [_escape_formula(line[index]) for index in used_columns] for line in lines
-        )
-        return file.getvalue().encode(errors="replace")
+        sheet = iterate_sheet([line[index] for index in used_columns] for line in lines)
+        return "".join(sheet).encode(errors="replace")
 
 
 def _spread_over_columns(cell: Value, width: int) -> list[str]:
     texts = [cell] if isinstance(cell, str) else show_value_and_ends(cell)
     return texts + [""] * (width - len(texts))
-
-
-def _escape_formula(text: str) -> str:
-    """Put an apostrophe wherever a spreadsheet would begin a formula. Negative numbers stay as they are."""
-    return text if _NEGATIVE_NUMBER.fullmatch(text) else _FORMULA.sub(r"\1'", text)
 
 
 def capitalise(text: str) -> str:
@@ -129,15 +114,6 @@ def _sum_bounds(bounds: Sequence[Bounds]) -> Bounds:
     return sum(low for low, _ in known), sum(high for _, high in known)
 
 
-def _show_bounds(bounds: Bounds, total: int = 0) -> str:
-    if bounds is None:
-        return HIDDEN
-    low, high = bounds
-    if low != high:
-        return f"{low} to {high}"
-    return f"{low} ({100 * low / total:.1f})" if total and low else str(low)
-
-
 def _list_described(sites: Sequence[SiteResult]) -> list[SiteFigures]:
     return [site.figures for site in sites if site.figures and not describe_gap(site)]
 
@@ -150,7 +126,7 @@ def _name_total(sites: Sequence[SiteResult]) -> str:
 def _build_flow(results: Results) -> ResultTable:
     """Return the table with each site's numbers of excluded, included and divided patients, and with their totals."""
     site_figures = _list_described(results.sites)
-    steps = list(_FLOW_TITLES)
+    steps = list(FLOW_TITLES)
     if all(figures.rows == "all" for figures in site_figures):  # no site has divided its patients
         steps = steps[: steps.index("train")]
 
@@ -159,30 +135,12 @@ def _build_flow(results: Results) -> ResultTable:
         if site.figures is None or describe_gap(site):
             rows.append(Row("", site.name, (describe_gap(site),), "gap"))
         else:
-            rows.append(Row("", site.name, tuple(_read_flow(site.figures, step)[0] for step in steps)))
+            rows.append(Row("", site.name, tuple(read_flow(site.figures, step)[0] for step in steps)))
 
     if len(site_figures) > 1:
-        totals = (
-            _show_bounds(_sum_bounds([_read_flow(figures, step)[1] for figures in site_figures])) for step in steps
-        )
+        totals = (show_bounds(_sum_bounds([read_flow(figures, step)[1] for figures in site_figures])) for step in steps)
         rows.append(Row("", _name_total(results.sites), tuple(totals), "pooled"))
-    return ResultTable(("Site", *(_FLOW_TITLES[step] for step in steps)), tuple(rows))
-
-
-def _read_flow(figures: SiteFigures, step: str) -> tuple[str, Bounds]:
-    """Return the text of one step of a site's flow, and the bounds of its count."""
-    counts = dict(figures.flow)
-    if figures.rows == "all":
-        counts |= {"train": 0, "validation": 0, "test": counts["patients"]}
-
-    count = counts[step]
-    if count is not None:
-        return str(count), (count, count)
-    if step in ("validation", "test"):  # such a count need not be small: it may be hidden to protect another part
-        return HIDDEN, None
-    if step in ("ineligible", "without_outcome") and EXCLUSIONS in figures.withheld_parts:
-        return HIDDEN, None
-    return f"fewer than {figures.min_patients}", (1, figures.min_patients - 1)
+    return ResultTable(("Site", *(FLOW_TITLES[step] for step in steps)), tuple(rows))
 
 
 def _build_table_one(sites: Sequence[SiteResult]) -> ResultTable:
@@ -221,7 +179,7 @@ def _list_counts(
     ``columns`` has that data column for each site in ``site_figures``, or None where a site lacks it.
     """
     cells_by_site = [
-        {(cell.role, cell.name): _read_cell(cell, column, figures) for cell in column.cells} if column else {}
+        {(cell.role, cell.name): read_cell(cell, column, figures) for cell in column.cells} if column else {}
         for column, figures in zip(columns, site_figures, strict=True)
     ]
     patients = sum(report.flow.patients or 0 for report in site_figures)
@@ -230,30 +188,9 @@ def _list_counts(
         texts, bounds = zip(*(site.get((role, name), (ABSENT, None)) for site in cells_by_site), strict=True)
         # Every named value gets a row. "other" and "missing" get one unless they are empty at all sites.
         if role == "value" or (role != "known" and _sum_bounds(bounds) != (0, 0)):
-            total = ABSENT if ABSENT in texts else _show_bounds(_sum_bounds(bounds), patients)
+            total = ABSENT if ABSENT in texts else show_bounds(_sum_bounds(bounds), patients)
             label = name if role == "value" else f"({role})"
             yield label, [*texts, total]
-
-
-def _read_cell(cell: Cell, column: Characteristic, figures: SiteFigures) -> tuple[str, Bounds]:
-    """Return a cell's text, and the bounds that any reader could derive from the other cells."""
-    patients = figures.flow.patients or 0
-    max_small_count = figures.min_patients - 1
-    if cell.count is not None:
-        return _show_bounds((cell.count, cell.count), patients), (cell.count, cell.count)
-    if cell.is_few:
-        return f"fewer than {figures.min_patients}", (1, max_small_count)
-
-    # This cell is hidden only to protect small ones. If it is the only such cell, it has all patients that are not
-    # shown, minus those of the small cells.
-    hidden_is_small = [other.is_few for other in column.cells if other.count is None]
-    num_not_shown = patients - sum(other.count or 0 for other in column.cells)
-    bounds = (
-        (max(0, num_not_shown - max_small_count * sum(hidden_is_small)), num_not_shown - sum(hidden_is_small))
-        if hidden_is_small.count(False) == 1
-        else None
-    )
-    return _show_bounds(bounds), bounds
 
 
 def _list_moments(
@@ -264,19 +201,19 @@ def _list_moments(
     The overall text is hidden if a site has values but has released no mean.
     """
     texts = [
-        _show_moments(site_column.moments, kind) if site_column and site_column.cells[0].count != 0 else ABSENT
+        show_moments(site_column.moments, kind) if site_column and site_column.cells[0].count != 0 else ABSENT
         for site_column in columns
     ]
 
     weighted_moments = []
     for column, figures in zip(columns, site_figures, strict=True):
-        known_bounds = None if column is None else _read_cell(column.cells[0], column, figures)[1]
+        known_bounds = None if column is None else read_cell(column.cells[0], column, figures)[1]
         if column and column.moments and known_bounds and known_bounds[0] > 1:
             # A site is weighted by its number of known values. If that is hidden, use the middle of its bounds.
             weighted_moments.append((sum(known_bounds) / 2, column.moments))
         elif known_bounds != (0, 0):
             return [*texts, HIDDEN if column else ABSENT]
-    return [*texts, _show_moments(_merge_moments(weighted_moments), kind) if weighted_moments else ABSENT]
+    return [*texts, show_moments(_merge_moments(weighted_moments), kind) if weighted_moments else ABSENT]
 
 
 def _merge_moments(parts: Sequence[tuple[float, Moments]]) -> Moments:
@@ -295,19 +232,6 @@ def _merge_moments(parts: Sequence[tuple[float, Moments]]) -> Moments:
         decimals=decimals,
         is_winsorised=any(moments.is_winsorised for _, moments in parts),
     )
-
-
-def _show_moments(moments: Moments | None, kind: str) -> str:
-    if moments is None:
-        return HIDDEN
-    mean, deviation = (f"{value:z.{max(0, moments.decimals)}f}" for value in (moments.mean, moments.deviation))
-    if kind == "date":
-        try:
-            mean = str(date(1970, 1, 1) + timedelta(moments.mean))
-        except OverflowError:
-            return ABSENT
-        deviation += " days"
-    return f"{mean} ({deviation}){'†' if moments.is_winsorised else ''}"
 
 
 def _build_row(section: str, line: Line, cells: Sequence[Value | None]) -> Row:
@@ -402,7 +326,11 @@ def _build_comparison_cells(summary: PerformanceSummary, line: Line, metric: Met
 
     verdict = _VERDICTS[summary.judge(line, metric, rival)]
     decimals = min((each.decimals for each in (own, difference) if each.decimals is not None), default=None)
-    return [*show_numbers(own.value, own.value - difference.value, decimals=decimals), difference, verdict]
+    values = (own.value, own.value - difference.value)
+    texts = show_numbers(*values, decimals=decimals)
+    if texts[0] == texts[1] and summary.results.page_format > 3:  # "0.80 against 0.80: better" would look wrong
+        texts = show_numbers(*values, decimals=difference.decimals)
+    return [*texts, difference, verdict]
 
 
 def _build_sites(summary: PerformanceSummary) -> ResultTable:

@@ -562,17 +562,26 @@ def approve_data(
     return replace(state, approved=(*state.approved, approval))
 
 
-def describe_wait(site: Site, state: SiteState, board: Board, study: ProposedStudy, now_s: int) -> Wait:
-    """Return what an unanswered study waits for at this site."""
+def describe_wait(site: Site, state: SiteState, board: Board, study: ProposedStudy, now_s: int) -> tuple[Wait, str]:
+    """Return what an unanswered study waits for at this site, and a clause that says why."""
     check = site.checks.get(study.id)
-    rules = _list_matching_rules(site, state, board, study, now_s)
-    has_standing_consent = bool(rules) and (check is None or _accepts(rules, check, state, study))
+    if not state.find_approval(study.id):
+        judged_rules = list(_judge_rules(site, state, board, study, now_s))
+        rules = [rule for rule, objection in judged_rules if objection is None]
+        if not judged_rules:
+            return "steward", f"a steward decides about each study on {study.proposal.dataset}"
+        if not rules:
+            objections = dict.fromkeys(str(objection) for _, objection in judged_rules)
+            return "steward", f"standing consent does not cover it: {'; '.join(objections)}"
+        if check is not None and not _accepts(rules, check, state, study):
+            few = f"it would train on {check.trained} patients, which is below min_examples"
+            return "steward", f"standing consent does not cover it: {'its check has findings' if check.doubts else few}"
 
-    if not (state.find_approval(study.id) or has_standing_consent):
-        return "steward"
-    if check is None and _has_its_turn(state, board, study):
-        return "check"
-    return "turn"
+    if not _has_its_turn(state, board, study):
+        return "turn", "an earlier study of its series has not ended"
+    if check is None:
+        return "check", "the site first tries it on its data"
+    return "turn", find_obstacle(site, state, board, needs_slot=bool(study.proposal.rounds)) or "its answer is due"
 
 
 def list_blocking(site: Site, state: SiteState, board: Board, now_s: int) -> list[Participation]:
@@ -1085,36 +1094,44 @@ def _build_participation(site: Site, state: SiteState, board: Board, study: Prop
 
 
 def _list_matching_rules(site: Site, state: SiteState, board: Board, study: ProposedStudy, now_s: int) -> list[Rule]:
-    """Return the rules of standing consent by which the site may consent to a proposal without its steward.
+    """Return the rules of standing consent by which the site may consent to a proposal without its steward."""
+    return [rule for rule, objection in _judge_rules(site, state, board, study, now_s) if objection is None]
 
-    The list is empty whenever a steward must decide: the deadline is far away, the proposer is paused or has used its
-    quota, the site has measured too many models, or the study conflicts with an earlier one.
-    """
+
+def _judge_rules(
+    site: Site, state: SiteState, board: Board, study: ProposedStudy, now_s: int
+) -> Iterator[tuple[Rule, str | None]]:
+    """Yield each rule of standing consent for a proposal's data set, with why it does not apply, or None."""
     dataset_name = study.proposal.dataset
     dataset = site.policy.datasets.get(dataset_name)
-    if dataset is None or study.proposal.deadline_s > now_s + MAX_STANDING_S:
-        return []
+    if dataset is None or not dataset.approve:
+        return
 
     card = study.version.get_card(state.key)
-    if list_pauses(state, dataset_name).keys() & {"", study.proposer}:  # the empty name stands for all members
-        return []
-    if _only_measures_model(study, card.name) and has_measured_enough(state, dataset_name):
-        return []
-    if has_used_quota(state, study, now_s):
-        return []
-
     approval_key = (dataset_name, _identify_approval(state, study))
     is_reviewed = any((item.dataset, item.approved_code) == approval_key for item in state.participations)
     # A validator that scores on the training data publishes losses without noise, which no ``max_epsilon`` covers.
     has_exact_losses = bool(card.address) and dataset.validation_path == dataset.path
-    rules = [
-        rule
-        for rule in dataset.approve
-        if rule.matches(study, card.name, dataset.delta, is_reviewed=is_reviewed)
-        and (rule.max_epsilon is None or not has_exact_losses)
-        and _is_start_agreed(board, study, rule.min_sites)
-    ]
-    return rules if rules and not find_conflicts(site, state, board, study) else []
+
+    def list_objections(rule: Rule) -> Iterator[str]:
+        if study.proposal.deadline_s > now_s + MAX_STANDING_S:
+            yield f"the study's deadline is over {MAX_STANDING_S // (24 * 3600)} days away"
+        if list_pauses(state, dataset_name).keys() & {"", study.proposer}:  # the empty name stands for all members
+            yield f"it is paused for {study.proposer}"
+        if _only_measures_model(study, card.name) and has_measured_enough(state, dataset_name):
+            yield f"the site has measured {MAX_MEASURED_MODELS} models since a steward last approved one"
+        if has_used_quota(state, study, now_s):
+            yield f"{study.proposer} has used its week's quota"
+        if objection := rule.find_objection(study, card.name, dataset.delta, is_reviewed=is_reviewed):
+            yield objection
+        if rule.max_epsilon is not None and has_exact_losses:
+            yield "the losses of this site's validator lack the noise that max_epsilon requires"
+        if not _is_start_agreed(board, study, rule.min_sites):
+            yield f"fewer than {rule.min_sites} sites have reported the study's first model"
+        yield from find_conflicts(site, state, board, study).values()
+
+    for rule in dataset.approve:
+        yield rule, next(list_objections(rule), None)
 
 
 def has_used_quota(state: SiteState, study: ProposedStudy, now_s: int) -> bool:

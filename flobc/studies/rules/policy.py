@@ -2,6 +2,7 @@
 
 import functools
 import json
+from collections.abc import Iterator
 from os.path import normpath
 from pathlib import PurePath
 from typing import Annotated, Literal, Self
@@ -48,8 +49,8 @@ class Rule(FileModel):
     max_rounds: Annotated[int, parsed(whole(0))] = 200
     max_epsilon: Annotated[float | None, parsed(number(above=True))] = None
 
-    def matches(self, study: ProposedStudy, site: str, delta: float, *, is_reviewed: bool) -> bool:
-        """Return whether all conditions on the proposal hold at this site.
+    def find_objection(self, study: ProposedStudy, site: str, delta: float, *, is_reviewed: bool) -> str | None:
+        """Return a clause about the first condition on the proposal that does not hold at this site, or None.
 
         Args:
             study: The proposal, with its proposer.
@@ -57,56 +58,67 @@ class Rule(FileModel):
             delta: The data set's delta, at which ``max_epsilon`` holds.
             is_reviewed: Whether a steward has approved this code, task, schema and common examples for this data set.
         """
+        return next(self._list_objections(study, site, delta, is_reviewed=is_reviewed), None)
+
+    def _list_objections(self, study: ProposedStudy, site: str, delta: float, *, is_reviewed: bool) -> Iterator[str]:
         proposal = study.proposal
-        is_proposer_allowed = "proposers" not in self.model_fields_set or study.proposer in self.proposers
-        is_code_allowed = is_reviewed if self.code == "approved-before" else not study.has_foreign_code
-        if not (is_proposer_allowed and is_code_allowed):
-            return False
+        if "proposers" in self.model_fields_set and study.proposer not in self.proposers:
+            yield f"the rule is not for {study.proposer}"
+        if self.code == "approved-before" and not is_reviewed:
+            yield "no steward has approved this code, task and schema"
+        if self.code == "none" and study.has_foreign_code:
+            yield "the study has code"
 
         # Eligibility criteria need a steward, because the cohorts of two sets of criteria can differ by one patient.
         if study.options and study.options.where:
-            return False
+            yield "the study has criteria of eligibility"
         # Unusual codes can select patients too: a schema can declare any value missing, such as one patient's number.
         if not is_reviewed and has_unusual_codes(proposal.schema):
-            return False
+            yield "the schema has unusual codes"
         # If too few sites train, they can choose the model's weights, and chosen weights can probe the data.
         if proposal.rounds and proposal.min_sites < self.min_sites:
-            return False
+            yield f"the study may start with {proposal.min_sites} sites, and min_sites is {self.min_sites}"
 
         if site in proposal.trainers:
             # Common examples steer the scores, and their shares decide how much a single patient counts in these.
-            return (is_reviewed or not proposal.common_examples) and self._matches_training(study, delta)
-        # This site would only measure. Its report has no noise, so a rule that limits epsilon cannot cover it.
-        return self.max_epsilon is None
+            if proposal.common_examples and not is_reviewed:
+                yield "the study has common examples"
+            yield from self._list_training_objections(study, delta)
+        elif self.max_epsilon is not None:
+            yield "this site would only report, without the noise that max_epsilon requires"
 
-    def _matches_training(self, study: ProposedStudy, delta: float) -> bool:
-        """Return whether a training is cautious enough for this site to take part without its steward.
-
-        Updates must be confidential and not kept, and be averaged with the approved sizes. The rule's limits on
-        validators, examples, rounds and epsilon must hold.
-        """
+    def _list_training_objections(self, study: ProposedStudy, delta: float) -> Iterator[str]:
+        """Yield why a training is not cautious enough for this site to take part without its steward."""
         proposal = study.proposal
         params = proposal.genesis.params
 
-        # Epsilon is computed at the site's delta, because the proposer could choose a delta that makes it look small.
-        epsilon = get_epsilon(PrivacyParams(params.privacy.noise, delta=round(delta * PICO)), proposal.rounds)
-        training = decode_train_settings(proposal.genesis.training)
-        uses_all_examples = bool(params.privacy.noise or training.epochs)
+        if not get_protection(params).is_confidential:
+            yield "the updates are not encrypted"
+        yield from list_variations(proposal)
+        if proposal.keep_updates:
+            yield "the validators would keep the updates"
+        if params.aggregation.rule != MEAN:
+            yield f"the updates are combined by {params.aggregation.rule}"
+        # With one huge size, a site would control the model, and the public models would reveal its updates.
+        if proposal.sizes != study.approved_sizes or params.weights.weight_by == "claims":
+            yield "the weights do not follow the approved sizes"
+        if proposal.known_to_differ:
+            yield "the study names sites as known to differ"
+        if proposal.min_validators < self.min_validators:
+            yield f"the study needs only {proposal.min_validators} of the {self.min_validators} min_validators"
 
-        return (
-            get_protection(params).is_confidential
-            and not list_variations(proposal)
-            and not proposal.keep_updates
-            and params.aggregation.rule == MEAN
-            # With one huge size, a site would control the model, and the public models would reveal its updates.
-            and proposal.sizes == study.approved_sizes
-            and params.weights.weight_by != "claims"
-            and not proposal.known_to_differ
-            and proposal.min_validators >= self.min_validators
-            and (uses_all_examples or training.fewest_examples >= self.min_examples)
-            and proposal.rounds <= self.max_rounds
-            and (self.max_epsilon is None or (epsilon is not None and epsilon <= self.max_epsilon))
-        )
+        training = decode_train_settings(proposal.genesis.training)
+        if not (params.privacy.noise or training.epochs) and training.fewest_examples < self.min_examples:
+            yield f"an update learns from {training.fewest_examples} examples, and min_examples is {self.min_examples}"
+        if proposal.rounds > self.max_rounds:
+            yield f"the study has {proposal.rounds} rounds, and max_rounds is {self.max_rounds}"
+
+        if self.max_epsilon is not None:
+            # This is at the site's delta, because the proposer could choose a delta that makes epsilon look small.
+            epsilon = get_epsilon(PrivacyParams(params.privacy.noise, delta=round(delta * PICO)), proposal.rounds)
+            if epsilon is None or epsilon > self.max_epsilon:
+                cost = "adds no noise" if epsilon is None else f"has the epsilon {epsilon:.3g}"
+                yield f"the study {cost}, and max_epsilon is {self.max_epsilon:g}"
 
 
 @functools.lru_cache(MAX_OPEN_PROPOSALS)  # a site applies its rules five times a second

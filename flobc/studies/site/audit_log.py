@@ -1,7 +1,7 @@
 """A site's log of all that it has published, and of who asked it for what (STUDY-22).
 
 The site writes an entry durably before it publishes. So the log may have something that never arrived, but nothing
-leaves that it lacks.
+leaves that it lacks. A second line notes that a record has arrived on the board.
 """
 
 import os
@@ -16,6 +16,8 @@ from flobc.study_proof.record_files import describe_body
 from flobc.study_proof.records import BoardRecord, Consent, FirstFit, Proposal, Report, Start, Status, Stop, decode_body
 
 AUDIT_LOG = "audit.jsonl"
+ARRIVAL = "/arrived"
+"""The id of the line that notes a record's arrival is that of the record, with this ending."""
 
 
 class Entry(BaseModel):
@@ -24,7 +26,8 @@ class Entry(BaseModel):
     Attributes:
         id: What identifies it, so that it is logged once: the digest of a record, or the name of a request.
         time_s: When it happened, in seconds since 1970.
-        event: Whether a person asked for something, or something left the site.
+        event: Whether a person has asked for something, the site is sending a record that it has not seen on the board
+            yet, or something has left the site.
         study: The study's name, if it concerns one.
         author: The person, or else what made the site act.
         summary: A few words.
@@ -33,7 +36,7 @@ class Entry(BaseModel):
 
     id: str
     time_s: int
-    event: Literal["asked", "published"]
+    event: Literal["asked", "sending", "arrived", "published"]
     study: str = ""
     author: str = "the site"
     summary: str
@@ -45,14 +48,25 @@ class AuditLog:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._entry_ids = {entry.id for entry in read_entries(path.read_bytes())} if path.exists() else set()
+        self._summaries: dict[str, str] = {}  # by the id of each line
+        self._sending: set[str] = set()
+        for entry in _read_lines(path.read_bytes() if path.exists() else b""):
+            self._note(entry)
 
     def __contains__(self, identifier: str) -> bool:
-        return identifier in self._entry_ids
+        return identifier in self._summaries
+
+    def get_summary(self, identifier: str) -> str:
+        """Return the summary of the entry with this id, or an empty text."""
+        return self._summaries.get(identifier, "")
+
+    def list_sending(self) -> list[str]:
+        """Return the ids of the records whose arrival the log lacks."""
+        return sorted(self._sending)
 
     def add(self, entry: Entry) -> None:
         """Append an entry durably, unless the log has it."""
-        if entry.id in self._entry_ids:
+        if entry.id in self:
             return
 
         self._path.parent.mkdir(exist_ok=True)
@@ -65,11 +79,27 @@ class AuditLog:
             file.write(entry.model_dump_json().encode() + b"\n")
             file.flush()
             os.fsync(file.fileno())
-        self._entry_ids.add(entry.id)
+        self._note(entry)
+
+    def _note(self, entry: Entry) -> None:
+        self._summaries[entry.id] = entry.summary
+        if entry.event == "sending":
+            self._sending.add(entry.id)
+        elif entry.event == "arrived":
+            self._sending.discard(entry.id.removesuffix(ARRIVAL))
 
 
 def read_entries(data: bytes) -> Iterator[Entry]:
-    """Yield the entries of a log. An incomplete line belongs to an event that the site has logged again."""
+    """Yield the entries of a log. A record that has arrived on the board is ``published``."""
+    entries = list(_read_lines(data))
+    arrived = {entry.id.removesuffix(ARRIVAL) for entry in entries if entry.event == "arrived"}
+    for entry in entries:
+        if entry.event != "arrived":
+            yield entry.model_copy(update={"event": "published"}) if entry.id in arrived else entry
+
+
+def _read_lines(data: bytes) -> Iterator[Entry]:
+    """Yield the complete lines of a log. An incomplete one belongs to an event that the site has logged again."""
     for line in data.splitlines():
         with suppress(ValidationError):
             yield Entry.model_validate_json(line)

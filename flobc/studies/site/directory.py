@@ -133,6 +133,11 @@ class SiteDirectory:
             raise UsageError(f"{self._state} belongs to another key or federation; give each site its own directory.")
         return state
 
+    def find_federation(self) -> FederationFile | None:
+        """Return the federation that the site has joined, or None before its first start. See ``read_state``."""
+        state = self.read_state()
+        return None if state is None else state.federation
+
     def save_state(self, state: SiteState) -> None:
         """Store the state durably.
 

@@ -13,9 +13,9 @@ from flobc.learning.task_api.site_fit import Fit
 from flobc.ports.sites import Queue
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.versions import PROTOCOL_VERSION, is_current_protocol
-from flobc.studies.results.figures import SiteFigures
+from flobc.studies.results.figures import SiteFigures, parse_figures
 from flobc.studies.rules.board import Board, BoardStudy
-from flobc.studies.rules.checks import Finding
+from flobc.studies.rules.checks import Finding, SiteMeasurement
 from flobc.studies.rules.consent import (
     Participation,
     Site,
@@ -27,7 +27,8 @@ from flobc.studies.rules.consent import (
     list_pauses,
     list_trainings,
 )
-from flobc.studies.rules.disclosure import release_figures
+from flobc.studies.rules.differencing import describe_cohort
+from flobc.studies.rules.disclosure import Exposure, build_report
 from flobc.studies.rules.first_fits import asks_for_fit, release_fit
 from flobc.studies.rules.presence import MemberPresence
 from flobc.studies.rules.reports import Outcome
@@ -98,6 +99,8 @@ class StudyView(_Model):
         files: The paths of the results, below the study's folder in ``RESULTS``.
         site_table: The table of sites, from the verified result or else from the supervisor.
         waits_for: What this site's answer waits for. A running study waits too, if its data set has changed.
+        wait_reason: Why it waits for that, as a clause. It may depend on the data, so it stays at the site.
+        sent: Once a training has ended here, a clause that says how many updates have left the site.
         is_checking: Whether the site is about to try the study on its data, or does so now.
         check: What the site has found then. It may quote the data.
         trainers: The sites that train, or before the start those that may.
@@ -130,6 +133,8 @@ class StudyView(_Model):
     kind: Kind = "training"
     series: str = ""
     waits_for: Wait | None = None
+    wait_reason: str = ""
+    sent: str = ""
     is_checking: bool = False
     check: CheckView | None = None
     trainers: tuple[str, ...] = ()
@@ -246,17 +251,21 @@ class Overview(_Model):
 
     def describe_offline(self, study: StudyView) -> str:
         """Return a sentence about the offline sites that a study waits for, with the remedy, or an empty text."""
+
+        def advise(verb: str) -> str:  # only the proposer's site takes this command
+            return f" with: flobc study {verb} {study.name}" if study.proposer == self.name else "."
+
         if study.stage == "proposed":
             if self.list_offline([study.proposer]):
                 return f"{study.name} cannot start while its proposer {study.proposer} is offline."
             offline_sites = self.list_offline(name for name, answer in study.sites.items() if answer.state == "waiting")
-            remedy = f"Once enough sites consent, {study.proposer} can start it with: flobc study start {study.name}"
+            remedy = f"Once enough sites consent, {study.proposer} can start it{advise('start')}"
         else:
             offline_sites = self.list_offline(study.awaited if study.stage != "stopped" else ())
             remedy = (
                 "Its results mark the gap; export them again later."
                 if study.reported
-                else f"If it does not continue, {study.proposer} can end it with: flobc study stop {study.name}"
+                else f"If it does not continue, {study.proposer} can end it{advise('stop')}"
             )
 
         if not offline_sites:
@@ -412,8 +421,11 @@ def _describe_check(site: Site, study: ProposedStudy, *, is_waiting: bool) -> Ch
 
     dataset = site.policy.datasets[study.proposal.dataset]
     preview = None
-    if is_waiting and check.figures and dataset.epsilon is None and not check.error:
-        preview = release_figures(check.figures, dataset, study.proposal)
+    if is_waiting and not check.error:
+        measured = SiteMeasurement(figures=check.figures)
+        withheld = describe_cohort(check).withheld
+        report = build_report(study, dataset, None, measured, Exposure(), is_exact=True, withheld=withheld)
+        preview = parse_figures(report.figures) if report.figures else None
     fit = release_fit(study, dataset, check) if is_waiting else None
     return CheckView(
         findings=check.findings,

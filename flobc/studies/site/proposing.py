@@ -34,7 +34,6 @@ from flobc.studies.rules.policy import FEWEST_VALIDATORS
 from flobc.studies.site.common_examples import choose_common_examples
 from flobc.studies.site.earlier_model import Origin, continue_task, has_room, start_from
 from flobc.studies.site.proposal_disclosure import Sample, describe_data, describe_model, reading_public_examples
-from flobc.study_proof.documents import explaining, validate_names
 from flobc.study_proof.federation import Card, FederationVersion
 from flobc.study_proof.proposals import SCHEMA, find_options, name_fold
 from flobc.study_proof.records import Proposal
@@ -216,7 +215,7 @@ def build_series(
     The arguments are those of ``build_proposal``.
 
     Raises:
-        UsageError: If the study has secure aggregation, the sites are too few or too many, or a name is too long.
+        UsageError: If the study has secure aggregation, or the sites are too few or too many.
     """
     if given.get("secure_aggregation"):
         raise UsageError(
@@ -227,8 +226,6 @@ def build_series(
     invited_cards = _choose_sites(version, terms, origin)
     if not 2 <= len(invited_cards) <= MAX_OPEN_PROPOSALS:
         raise UsageError(f"--leave-one-site-out needs 2 to {MAX_OPEN_PROPOSALS} sites; choose them with --sites.")
-    with explaining("The series cannot be proposed", "choose a shorter name"):
-        validate_names(*(name_fold(terms.name, card.name) for card in invited_cards))
 
     first_proposal = build_proposal(
         version,

@@ -36,7 +36,6 @@ from flobc.protocol.params import PICO, ChainParams, set_known_to_differ
 from flobc.protocol.quorum import get_fault_tolerance
 from flobc.protocol.update_protection import ENCRYPTED, MASKED, get_protection
 from flobc.protocol.versions import is_current_protocol, name_source
-from flobc.studies.results.figures import SiteFigures
 from flobc.studies.rules.consent import MAX_MEASURED_MODELS, compute_trainer_budget
 from flobc.studies.rules.first_fits import STEP_PERCENT
 from flobc.studies.rules.masked_sums import list_variations
@@ -187,6 +186,8 @@ def _show_stage(review: Review) -> Iterator[tuple[str, str]]:
         yield "answers until", f"{deadline:%Y-%m-%d %H:%M} UTC; no answer means no"
     for name in view.sites:
         yield f"site {name}", review.overview.describe_answer(view, name)
+    if view.wait_reason:
+        yield "waits here", f"because {view.wait_reason}"
     if offline := review.overview.describe_offline(view):
         yield "offline", offline
     if view.undecided:
@@ -304,22 +305,6 @@ def show_check(view: StudyView) -> Iterator[tuple[str, str]]:
         yield "check", "follows the approval, before the site consents"
 
 
-def show_figures(figures: SiteFigures) -> Iterator[tuple[str, str]]:
-    """Yield what a report says about a site's patients, as names and values."""
-
-    def show(count: int | None) -> str:
-        return "hidden" if count is None else str(count)
-
-    flow = figures.flow
-    excluded = f"not eligible {show(flow.ineligible)}, no outcome {show(flow.without_outcome)}"
-    yield "patients", f"{show(flow.patients)}; {excluded}"
-
-    for column in filter(None, (figures.outcome, *figures.columns)):
-        moments = [f"mean {column.moments.mean:g}", f"SD {column.moments.deviation:g}"] if column.moments else []
-        counts = [f"{cell.name or cell.role} {show(cell.count)}" for cell in column.cells]
-        yield column.name, ", ".join(moments + counts)
-
-
 def show_weights(study: ProposedStudy) -> Iterator[tuple[str, str]]:
     """Yield what decides each site's weight, as names and values."""
     proposal = study.proposal
@@ -366,8 +351,10 @@ def _show_sizes(study: ProposedStudy) -> Iterator[tuple[str, str]]:
         meaning = f"a claim counts at most as {limit}, so a large site weighs too little"
         yield "no agreed size", f"{', '.join(sites_without_size)}; {meaning}"
     if set(sites_without_size) - approved_sizes.keys():
-        command = f"flobc site card DIR --size {proposal.dataset}=N"
-        yield "to approve sizes", f"a site runs {command}, and the members approve the card (`flobc docs sites sizes`)"
+        yield (
+            "to approve sizes",
+            "a site states its size on a new card, and the members approve it (`flobc docs sites sizes`)",
+        )
 
 
 def show_progress(review: Review) -> Iterator[tuple[str, str]]:
@@ -376,6 +363,8 @@ def show_progress(review: Review) -> Iterator[tuple[str, str]]:
     progress = view.progress
     if view.chain is not None:
         yield "chain", view.chain.hex()
+    if view.sent:
+        yield "has left this site", view.sent
     if progress is not None and progress.explorer and not view.files:
         yield "explorer", f"http://{progress.explorer}, on the site's machine"
 
@@ -389,7 +378,10 @@ def show_progress(review: Review) -> Iterator[tuple[str, str]]:
         yield "problem", sentence
 
     if view.reported:
-        yield "results", f"from {', '.join(view.reported)}; get them with: flobc study export {view.name} --out DIR"
+        yield (
+            "results",
+            f"from {', '.join(view.reported)}; get them with: flobc study export {view.name} --out {view.name}",
+        )
 
 
 def show_code(review: Review, *, is_whole: bool) -> Iterator[str]:

@@ -5,6 +5,8 @@ page that a steward is reading.
 """
 
 import json
+import re
+import shlex
 import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -20,12 +22,13 @@ from flobc.chain.model_folder import CHAIN
 from flobc.errors import NotFoundError
 from flobc.explorer.local_pages import Page
 from flobc.ports.sites import SiteClient
-from flobc.studies.page.results_page import PAGE, render_results
+from flobc.studies.page.results_page import PAGE, add_to_top, render_results
 from flobc.studies.rules.reports import OutcomeProof, read_outcome
 from flobc.studies.site.audit_log import AUDIT_LOG, read_entries
 from flobc.studies.site.directory import RESULTS
 from flobc.studies.site.overview import Overview, StudyView
 from flobc.studies.site.public_files import read_outcome_proof, read_overview
+from flobc.studies.site.report_preview import show_figures
 from flobc.studies.site.review import (
     SHORT_DIGITS,
     Review,
@@ -33,12 +36,12 @@ from flobc.studies.site.review import (
     read_review,
     show_check,
     show_code,
-    show_figures,
     show_progress,
     show_terms,
 )
 from flobc.studies.site.study_results import build_results, build_series_results, read_delivery
 
+_COMMAND = re.compile(r"(?P<words>.*: |)(?P<command>flobc (?:study|site|federation|doctor)[a-z0-9 -]*)")
 _MAX_CACHED_RESULTS = 8
 """Checking a study's reports takes time. A reader compares only a few studies at a time."""
 
@@ -85,11 +88,15 @@ def find_result(files: Mapping[str, bytes], path: str) -> bytes:
 
 
 class StewardPages:
-    """The pages of one site. ``options`` name the site in a command, such as ``--dir south``. Thread-safe."""
+    """The pages of one site. Thread-safe.
 
-    def __init__(self, client: SiteClient, options: str) -> None:
+    ``options`` name the site in a command, such as ``--dir south``. ``root`` is its directory, if this machine has it.
+    """
+
+    def __init__(self, client: SiteClient, options: str, root: Path | None = None) -> None:
         self._client = client
         self._options = options
+        self._root = root
         self._get_results = lru_cache(_MAX_CACHED_RESULTS)(self._render_results)
 
     def resolve(self, path: str) -> Page | bytes:
@@ -106,12 +113,14 @@ class StewardPages:
         common_values = {
             "overview": overview,
             "is_running": overview.is_running(int(time.time())),
-            "options": self._options,
+            "is_local": self._root is not None,
+            "split_command": self._split_command,
         }
 
         match path.split("/", 2):
             case [""]:
-                return Page("steward_overview.html", {**common_values, "subjects": subjects})
+                dates = {entry["study"]: entry["time"][:16] for entry in self._list_entries()}
+                return Page("steward_overview.html", {**common_values, "subjects": subjects, "dates": dates})
             case ["log"]:
                 return Page("steward_log.html", {**common_values, "entries": list(self._list_entries())})
             case ["studies", digest] if digest in subjects_by_digest:
@@ -123,8 +132,19 @@ class StewardPages:
                     "steward_study.html", {**common_values, "subject": subjects_by_digest[digest], "reviews": reviews}
                 )
             case ["results", digest, file] if digest in subjects_by_digest:
-                return find_result(self._read_results(subjects_by_digest[digest]), file)
+                content = find_result(self._read_results(subjects_by_digest[digest]), file)
+                link = f'<p><a href="/studies/{digest}">Back to the study</a></p>'
+                return add_to_top(content, link) if file in ("", PAGE) else content
         raise NotFoundError("There is no such page, or its study has changed.")
+
+    def _split_command(self, text: str) -> tuple[str, str]:
+        """Return a text without the command at its end, and that command as it works from any directory, or ``""``."""
+        found = _COMMAND.fullmatch(text)
+        if found is None:
+            return text, ""
+        if not found["command"].startswith(("flobc site run", "flobc site card")):
+            return found["words"], f"{found['command']} {self._options}"
+        return found["words"], found["command"] + (f" {shlex.quote(str(self._root.absolute()))}" if self._root else "")
 
     def _list_entries(self) -> Iterator[dict[str, Any]]:
         """Yield the audit log's entries for the template, with the time as text and the content as lines of JSON."""

@@ -20,11 +20,12 @@ from flobc.chain.inventory import MISSING, Inventory, build_inventory, list_file
 from flobc.chain.model_folder import CHAIN, FOLDS, MANIFEST, MODEL, REPORTS, RESULTS_MANIFEST
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.base import STUDY
+from flobc.chain.verdict import Verdict, judge_error, judge_success
 from flobc.errors import DataError, IncompleteError, UsageError, VerificationError, VersionError
 from flobc.host.documents import read_document
 from flobc.model_export.export import add_statuses
 from flobc.protocol.versions import PAGE_FORMAT, RELEASES, describe_format, find_release, name_source, read_format
-from flobc.studies.page.results_page import FILES, PAGE, check_results, write_page
+from flobc.studies.page.results_page import FILES, OLDEST_RENDERED, PAGE, check_results, write_page
 from flobc.studies.results.results import Results
 from flobc.studies.rules.reports import Outcome, OutcomeProof, read_outcome
 from flobc.studies.site.delivered_files import verify_result
@@ -51,8 +52,6 @@ from flobc.study_proof.stored_study import is_as_written, list_proven
 
 _FORMAT = "flobc-results"
 _RULE = "STUDY-21"
-_WITHOUT_WARNINGS = 3
-"""This page format differs from today's only in that it lacks the warnings, so it can still be compared."""
 
 
 @dataclass(frozen=True)
@@ -76,6 +75,13 @@ class ExportReport:
     incomplete: IncompleteError | None
     headers: tuple[bytes, ...]
     files: Inventory
+
+    @property
+    def verdict(self) -> Verdict:
+        """The one result."""
+        if self.incomplete is not None:
+            return judge_error(self.incomplete)
+        return judge_success(self.files, ["the results page was not compared"] if self.unchecked else ())
 
 
 def write_study_export(proof: OutcomeProof, folder: Path) -> Delivery:
@@ -195,8 +201,8 @@ def _check_page(results: Results, folder: Path, oldest_signed_format: int) -> tu
     Args:
         results: The results, as computed from the reports.
         folder: The folder with the page.
-        oldest_signed_format: The oldest page format that a report names. The page counts as having at least this
-            format, so that an edit of the unsigned manifest cannot turn off the comparison.
+        oldest_signed_format: The oldest page format that a report names. An edit of the unsigned manifest to an
+            earlier one can neither turn off the comparison nor leave the page proven.
 
     Returns:
         The names of the proven files, and sentences about what was not checked, such as a page of an earlier format.
@@ -204,18 +210,21 @@ def _check_page(results: Results, folder: Path, oldest_signed_format: int) -> tu
     Raises:
         DataError: If the page differs from the results.
     """
-    page_format = max(_read_manifest(folder)[0], oldest_signed_format)
-    if page_format == _WITHOUT_WARNINGS:
-        results = replace(results, warnings=())
-    elif page_format < PAGE_FORMAT:
+    stated_format = _read_manifest(folder)[0]
+    page_format = stated_format if stated_format >= OLDEST_RENDERED else max(stated_format, oldest_signed_format)
+    if page_format < OLDEST_RENDERED:
         writers = (name_source(item.protocol) for item in RELEASES.values() if item.page_format == page_format)
         return [], [
             f"{PAGE} and its tables have the earlier format {page_format}, and were not checked, which only "
             f"{next(writers, 'their own release')} can do; get a new page from the signed reports with: flobc "
             f"explorer {folder}"
         ]
-    if unchecked_sentences := check_results(results, folder):
+    if unchecked_sentences := check_results(replace(results, page_format=page_format), folder):
         return [], unchecked_sentences
+    if page_format < oldest_signed_format:  # a member with an earlier release, or someone who hides a warning
+        return [], [
+            f"{PAGE} has an earlier format than all reports, and may lack a warning; see: flobc explorer {folder}"
+        ]
 
     proven_files = list(FILES)
     manifest = read_document(folder / RESULTS_MANIFEST)

@@ -33,5 +33,5 @@ def require_no_old_study(state: SiteState, decisions: Iterable[bytes] = ()) -> N
         raise OldVersionError(
             f"This release cannot take over the site while it runs {names}, so nothing was changed. Such a study has "
             f"{describe_protocol(old_studies[0].protocol)}. Let it end with that release, or leave it with: "
-            f"flobc study decline {old_studies[0].name} --reason TEXT"
+            f"flobc study decline {old_studies[0].name}"
         )

@@ -14,6 +14,7 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass
 
 from flobc.adapters.redis.stores import LedgerStores
+from flobc.analysis.health import compute_stall_s
 from flobc.chain.archive import PART_BLOCKS, archive_chain, find_tip
 from flobc.chain.best_model import find_best
 from flobc.chain.model_history import ModelHistory
@@ -93,7 +94,7 @@ class Archiver:
         self._stopping = stopping
         self._on_issue = on_issue
         self._part_blocks = choose_part_blocks(source.genesis, keep_blocks)
-        self._still_s = 60 + 5 * source.genesis.params.sync.round_timeout_ms / 1000  # as for the alert ChainStalled
+        self._still_s = compute_stall_s(source.genesis.params)
 
         self._lock = threading.Lock()
         self._checked_height = 0

@@ -22,6 +22,7 @@ from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, list_volumes
 from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.stores import LedgerStores, build_stores, get_prefix
+from flobc.analysis.health import PulseMeter
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
 from flobc.chain.archive import BUCKET, open_object_store
 from flobc.chain.model_history import ModelHistory
@@ -105,7 +106,8 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
         # Serve the chain. The server starts before Redis and Kafka answer, and reports that it is not ready.
         # ``notices`` holds the warnings about trainers: the service updates them, and the server hands them out.
         notices = CurrentNotices()
-        server = _build_server(chain, stores, models, notices, archive, settings=settings, loop=loop)
+        pulse = PulseMeter()
+        server = _build_server(chain, stores, models, notices, archive, pulse=pulse, settings=settings, loop=loop)
         cleanup.callback(server.stop, SERVER_STOP_S)
         address = server.start(settings.listen)
         logger.info("serving the chain on %s", address)
@@ -143,6 +145,7 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
             loop=loop,
             annotations=chain.annotations,
             notices=notices,
+            pulse=pulse,
             floods_path=settings.data / flood_monitor.FILE_NAME,
             on_step_locked=partial(models.prefetch_step, on_progress=server.relay_step),
             on_recorded=server.notify,
@@ -162,6 +165,7 @@ def _build_server(
     notices: CurrentNotices,
     archive: ObjectStore | None,
     *,
+    pulse: PulseMeter,
     settings: LedgerSettings,
     loop: EventLoop,
 ) -> LedgerServer:
@@ -182,6 +186,7 @@ def _build_server(
         get_best=stores.index.get_best,
         study=chain.proof,
         get_notices=notices.get,
+        get_pulse=pulse.read,
         archive=archive,
         reports=loop.connections,
     )
@@ -253,6 +258,7 @@ class LedgerService:
         loop: The service's event loop.
         annotations: Names and sites for messages.
         notices: Receives the notices about trainers after each block.
+        pulse: Receives the state at the end of the log.
         floods_path: The file that describes floods of the log. By default, none is written.
         on_step_locked: Called with a live round's height and the digest of its step when a quorum has computed it
             (ROUND-14). So the step can travel while the seals do. A single ready is not enough, because its sender
@@ -274,6 +280,7 @@ class LedgerService:
         *,
         annotations: Annotations = NO_ANNOTATIONS,
         notices: CurrentNotices | None = None,
+        pulse: PulseMeter | None = None,
         floods_path: Path | None = None,
         on_step_locked: Callable[[int, bytes], None] = lambda _height, _step: None,
         on_recorded: Callable[[int], None] = lambda _: None,
@@ -287,6 +294,7 @@ class LedgerService:
         self._loop = loop
         self._on_step_locked = on_step_locked
         self._on_caught_up = on_caught_up
+        self._pulse = pulse or PulseMeter()
 
         self._start = start
         self._is_start_proved = False
@@ -391,6 +399,7 @@ class LedgerService:
         if not self._follower.caught_up:
             return
 
+        self._pulse.add(self._follower.state)
         if not self._is_start_proved:
             self._start.require_proof(self._follower.state)
             self._is_start_proved = True

@@ -5,6 +5,7 @@ import sys
 from argparse import ArgumentParser
 from pathlib import Path
 
+from flobc.errors import UsageError
 from flobc.extras import exiting_without_extras
 
 PROGRAM = "flobc-site"
@@ -22,8 +23,8 @@ def build_parser() -> ArgumentParser:
     """Return the parser of the program's arguments."""
     parser = ArgumentParser(PROGRAM, description="Run a site on this machine.")
     parser.add_argument("--dir", required=True, type=Path, help="the site's directory")
-    parser.add_argument("--federation", required=True, type=Path, help="the federation's file")
-    parser.add_argument("--id", required=True, type=bytes.fromhex, help="the federation's id")
+    parser.add_argument("--federation", type=Path, help="the federation's file (default: as at the last start)")
+    parser.add_argument("--id", type=bytes.fromhex, help="the federation's id")
     parser.add_argument("--metrics", default="", help="serve the site's metrics at this address")
     return parser
 
@@ -33,7 +34,11 @@ def main() -> None:
     """Run the site until SIGTERM or SIGINT."""
     arguments = build_parser().parse_args()
     directory = SiteDirectory(arguments.dir)
-    federation = load_document(FederationFile, arguments.federation)
+    federation = (
+        load_document(FederationFile, arguments.federation) if arguments.federation else directory.find_federation()
+    )
+    if federation is None or (arguments.federation and not arguments.id):
+        raise UsageError("To join its federation, the site needs both --federation and --id.")
 
     proxy = build_proxy(directory, federation)
     runner = LocalRunner(directory, proxy, secrets=_list_kafka_secrets())
@@ -42,7 +47,7 @@ def main() -> None:
     # A background process compiles the numerical kernels once, so that each study need not compile them again.
     with precompiling_numba_kernels():
         inbox = SiteFiles(directory.root)
-        run_site(directory, federation, arguments.id, runner, inbox, metrics_address=arguments.metrics)
+        run_site(directory, federation, arguments.id or federation.id, runner, inbox, metrics_address=arguments.metrics)
 
 
 def _warn_if_no_sandbox(directory: SiteDirectory, runner: LocalRunner) -> None:

@@ -131,6 +131,11 @@ class StudyNodes:
             return None
         return run.progress.model_copy(update={"failure": run.failure})
 
+    def is_settled(self, item: Participation) -> bool:
+        """Return whether a training's nodes have stopped for good, so that its account of updates is final."""
+        has_ended = item.proof is not None and item.has_chain and item.end is not None
+        return has_ended and bool(item.finished_s or not (self._directory.studies / item.name).exists())
+
     def has_other_data(self, item: Participation) -> bool:
         """Return whether a running study is stopped here, because its data set has changed."""
         run = self._runs.get(item.name)

@@ -1,8 +1,8 @@
 """The only way from a site to the board. It logs each record before it sends it (STUDY-22)."""
 
 from flobc.studies.rules.board import Board
-from flobc.studies.rules.consent import SiteState
-from flobc.studies.site.audit_log import AuditLog, Entry, describe_record
+from flobc.studies.rules.consent import Participation, SiteState
+from flobc.studies.site.audit_log import ARRIVAL, AuditLog, Entry, describe_record
 from flobc.studies.site.requests import Request, describe_request
 from flobc.study_proof.records import BoardRecord, Consent, Proposal, decode_body
 from flobc.text.formatting import show_count
@@ -29,7 +29,7 @@ class Publisher:
             is_proposal = record.kind == Proposal.__name__
             study_name = decode_body(Proposal, record).name if is_proposal else _name_study(record.study, state, board)
             entry = Entry(
-                id=identifier, time_s=now_s, event="published", study=study_name, summary=summary, content=content
+                id=identifier, time_s=now_s, event="sending", study=study_name, summary=summary, content=content
             )
             if record.kind == Consent.__name__ and (participation := state.find(record.study)):
                 entry.author = "a steward's approval" if participation.approved_code else "standing consent"
@@ -81,7 +81,7 @@ class Publisher:
             validator_clause = ", and what the validator measures" if participation.consent.validator else ""
             summary = (
                 f"up to {show_count(participation.updates, 'update')} {with_or_without} noise, with the number of "
-                f"training examples{validator_clause}; the study's chain lists each"
+                f"training examples{validator_clause}"
             )
 
             entry = Entry(
@@ -93,6 +93,34 @@ class Publisher:
                 summary=summary,
             )
             self._log.add(entry)
+
+    def log_totals(self, participation: Participation, height: int | None, now_s: int) -> None:
+        """Log how much a study's nodes have published. ``height`` is their last block, if that is known."""
+        if self.find_totals(participation.study):
+            return
+        # The account keeps all rounds where the trainer's own count cannot be trusted.
+        summary = f"at most {show_count(participation.updates, 'update')}" if participation.updates else "no update"
+        if height is not None:
+            validates = participation.consent is not None and participation.consent.validator is not None
+            summary += f" in {show_count(height, 'round')}{', and what the validator measured in each' * validates}"
+
+        identifier = f"totals/{participation.study.hex()}"
+        author = "the study's nodes, in all"
+        self._log.add(
+            Entry(
+                id=identifier, time_s=now_s, event="published", study=participation.name, author=author, summary=summary
+            )
+        )
+
+    def find_totals(self, study: bytes) -> str:
+        """Return what ``log_totals`` has said about a study, or an empty text."""
+        return self._log.get_summary(f"totals/{study.hex()}")
+
+    def log_arrivals(self, board: Board, now_s: int) -> None:
+        """Log which of the site's records the board has received."""
+        for identifier in self._log.list_sending():
+            if bytes.fromhex(identifier) in board.seen:
+                self._log.add(Entry(id=f"{identifier}{ARRIVAL}", time_s=now_s, event="arrived", summary=""))
 
     def log_request(
         self,

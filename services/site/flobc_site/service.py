@@ -151,6 +151,8 @@ def run_site(
         # changed, so that the operator can still return to the earlier release.
         state = directory.load_state(keys.identity.public_key, federation)
         require_no_old_study(state, decisions=_read_pending_decisions(inbox))
+        if directory.find_federation() is None:  # so that the next start needs no file
+            directory.save_state(state)
 
         # The operator's file is only the starting point: the site stores each later change of the members in its
         # state. So the links use the stored federation. The service loads its own keys and state from the directory.
@@ -289,6 +291,9 @@ class SiteService:
         self._problems = []
         self._is_stored = True
         site = self._add_checks(self._read_site(), now_s)
+        if board is not None:
+            with self._recording_problem("The site cannot write its log"):
+                self._publisher.log_arrivals(board, now_s)
 
         answered: list[tuple[Queue, str]] = []  # the queue and the name of each answered request
         for queue in reversed(QUEUES):  # decisions first, so that a withdrawal precedes all else
@@ -395,6 +400,10 @@ class SiteService:
 
         self._publisher.log_nodes(self._state, now_s)
         self._nodes.step(self._state, self._policy, board, now_s)
+        for participation in self._state.participations:
+            if self._nodes.is_settled(participation):
+                progress = self._nodes.get_progress(participation.name, participation.study)
+                self._publisher.log_totals(participation, progress and progress.height, now_s)
 
     def _read_site(self) -> Site:
         """Reload the policy, and return the site with it.
@@ -737,12 +746,15 @@ class SiteService:
         }
         for participation in state.participations:
             if state.find_approval(participation.study):
-                waits[participation.study] = "check"
+                waits[participation.study] = waits.get(
+                    participation.study, ("check", "the site first tries it on its data")
+                )
             elif self._has_other_data(site, participation):
-                waits[participation.study] = "steward"
+                waits[participation.study] = ("steward", "its data set has changed")
 
         for view in views:
-            changes = {"waits_for": waits.get(view.digest), "is_checking": self._jobs.is_checking(view.digest)}
+            wait, reason = waits.get(view.digest, (None, ""))
+            changes = {"waits_for": wait, "wait_reason": reason, "is_checking": self._jobs.is_checking(view.digest)}
             yield view.model_copy(update=changes)
 
     def _add_outcome(self, view: StudyView) -> StudyView:
@@ -780,6 +792,8 @@ class SiteService:
 
     def _add_progress(self, view: StudyView) -> StudyView:
         """Return the view with its supervisor's progress, whose table of sites is shown until there is a result."""
+        if sent := self._publisher.find_totals(view.digest):
+            view = view.model_copy(update={"sent": sent})
         progress = self._nodes.get_progress(view.name, view.digest)
         if progress is None:
             return view
@@ -808,7 +822,7 @@ class SiteService:
         version = self._state.federation.newest
         card = version.find_card(self._state.key)
         if card is None:
-            yield f"The site is not a member of {version.name}; a member adds its card with: flobc federation change"
+            yield f"The site is not a member of {version.name}; another member must add its card (`flobc docs sites`)."
             return
         if unlisted_datasets := sorted(self._policy.datasets.keys() - card.sizes.keys()):
             names = ", ".join(unlisted_datasets)
@@ -826,7 +840,7 @@ class SiteService:
         for participation in list_blocking(site, self._state, board, now_s):
             yield (
                 f"The study {participation.name} has held a slot for over a day, and another member's study waits; "
-                f"raise slots in site.yaml, or leave it with: flobc study decline {participation.name} --reason TEXT"
+                f"raise slots in site.yaml, or leave it with: flobc study decline {participation.name}"
             )
 
         for participation in self._state.participations:
@@ -888,7 +902,7 @@ def _list_misconduct(state: SiteState, board: Board) -> Iterator[str]:
         yield (
             f"The board has too many invalid records that {board.get_name(key)} has signed, so it drops that member's "
             "proposals, starts and reports. Another client may have copied old ones; to end this, renew any card or "
-            "remove the member with: flobc federation change"
+            f"remove the member with: flobc federation change --remove {board.get_name(key)}"
         )
 
     for participation in state.participations:
@@ -898,7 +912,7 @@ def _list_misconduct(state: SiteState, board: Board) -> Iterator[str]:
         if study.started.start.digest != participation.proof.start.digest:
             yield (
                 f"{study.proposed.proposer} has started the study {participation.name} twice, and the board shows the "
-                f"other start; leave it with: flobc study decline {participation.name} --reason TEXT"
+                f"other start; leave it with: flobc study decline {participation.name}"
             )
 
 

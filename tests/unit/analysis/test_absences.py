@@ -11,7 +11,7 @@ from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
-from flobc.ops.doctor import check_run
+from flobc.ops.doctor import HEALTH, check_run
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.runtime.chain_metrics import ChainMetrics
 from tests.support.waiting import wait_until
@@ -77,7 +77,9 @@ def test_status_doctor_and_card_name_a_site_that_failed(root, tmp_path, capsys):
     (notice,) = status["notices"]
     assert notice["message"].startswith("Only 4 of 5 trainers take part: trainer-4 is absent, with no update in any")
     assert (status["trainers"], status["trainers_taking_part"]) == (5, 4)
-    assert [(item.level, item.message) for item in check_run(root)] == [("warning", notice["message"])]
+    assert [(item.level, item.message) for item in check_run(root) if item.check != HEALTH] == [
+        ("warning", notice["message"])
+    ]
     assert main(["model", "export", str(root), "--out", str(tmp_path / "model"), "--quiet"]) == 0
     card = (tmp_path / "model" / "README.md").read_text()
     assert "At block 3, 4 of 5 trainers took part." in card
@@ -104,7 +106,7 @@ def test_the_explorer_names_a_site_that_failed(root):
     try:
         address = server.start("127.0.0.1:0")
         wait_until(lambda: explorer.index.height == 3, "the index")
-        assert "1 thing to check" in httpx.get(address).text
+        assert httpx.get(address).text.count(">Evidence</a>") == 1
         assert "Only 4 of 5 trainers take part" in httpx.get(f"{address}/health").text
         assert httpx.get(f"{address}/trainers").text.count("with no update in any block") == 1
     finally:

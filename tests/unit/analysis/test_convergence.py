@@ -127,7 +127,7 @@ def test_the_explorer_says_it_without_the_path(converged: RunResult) -> None:
     finally:
         server.stop()
     assert "The model has converged" in page
-    assert "<code>flobc model export DIR --height best --out model</code>" in page
+    assert f"<code>flobc model export {converged.directory} --height best --out model</code>" in page
 
 
 def test_a_service_logs_it_once_and_sets_the_metric(converged: RunResult, caplog: pytest.LogCaptureFixture) -> None:

@@ -20,8 +20,6 @@ from flobc.analysis.problem_notices import (
     BlockSymptoms,
     Notice,
     NoticeWatch,
-    decode_symptoms,
-    encode_symptoms,
     find_notices,
     list_sentences,
     read_symptoms,
@@ -30,7 +28,7 @@ from flobc.analysis.problem_notices import (
 from flobc.analysis.recent_rounds import WINDOW
 from flobc.chain.annotations import Annotations, SiteNodes
 from flobc.cli.main import main
-from flobc.ops.doctor import check_notices, check_run
+from flobc.ops.doctor import HEALTH, check_notices, check_run
 from flobc.ports.ledger_client import TrainerNotice
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import EMPTY_BODY, FACTOR_ONE, Backstop, Block, Reason
@@ -109,7 +107,7 @@ def oppose(honest: RunResult, losses: Sequence[float], norm: int, rounds: dict[i
             block = change_decision(block, key, score=-1 if key in opposed else 1)
         headers = [dataclasses.replace(own, norm=norm if own.trainer in opposed else 10) for own in block.body.headers]
         block = dataclasses.replace(block, body=dataclasses.replace(block.body, headers=tuple(headers)))
-        recent.append(decode_symptoms(encode_symptoms(read_symptoms(honest.state.params, block))))
+        recent.append(read_symptoms(honest.state.params, block))
     return recent
 
 
@@ -217,9 +215,6 @@ def test_a_single_loss_of_weight_is_reported_if_it_made_the_model_worse(first, s
     for notice in notices:
         assert "although the model became worse without it" in notice.describe(Annotations())
         assert notice.known_to_differ == notice.parties
-
-    symptoms = read_symptoms(chain.state.params, block)
-    assert decode_symptoms(encode_symptoms(symptoms)).updates == symptoms.updates
 
 
 def test_lost_trust_under_a_plugin_is_not_blamed_on_scores(honest: RunResult) -> None:
@@ -373,7 +368,7 @@ def test_a_loss_that_stays_high_is_reported_without_a_backstop(
         body = dataclasses.replace(block.body, passes=(dataclasses.replace(done, measurements=measured),))
         header = dataclasses.replace(block.header, height=height, loss=round(loss * SCORE_ONE))
         symptoms = read_symptoms(params, dataclasses.replace(block, header=header, body=body))
-        recent.append(decode_symptoms(encode_symptoms(symptoms)))
+        recent.append(symptoms)
     notices = find_notices(recent)
     assert [(notice.kind, notice.parties) for notice in notices] == [("no_progress", ())] * is_reported
     for advice in list_advice(notices, Annotations()):
@@ -396,7 +391,9 @@ def test_the_operator_is_told(attacked: RunResult, capsys: pytest.CaptureFixture
     assert "trainer-5" in row["message"]
     assert re.search("in a typical round, [34] of 4 validators gave it a negative score", row["message"])
     assert attacked.directory is not None
-    assert [(item.level, item.message) for item in check_run(attacked.directory)] == [("warning", row["message"])]
+    assert [(item.level, item.message) for item in check_run(attacked.directory) if item.check != HEALTH] == [
+        ("warning", row["message"])
+    ]
     assert main(["status", str(attacked.directory), "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["notices"] == [row]
     assert main(["run", "--dir", str(attacked.directory)]) == 0
@@ -523,9 +520,7 @@ def test_a_large_claim_is_reported_beside_another_notice_of_its_trainer(tmp_path
     messages = [row["message"] for row in result.notices]
     assert [row["kind"] for row in result.notices] == ["lost_weight", "large_claim"]
     assert messages[1].startswith("The size that trainer-5 claims, ")
-    assert [item.message for item in check_run(tmp_path / "run")] == messages
-    symptoms = read_symptoms(result.state.params, result.blocks[-1])
-    assert decode_symptoms(encode_symptoms(symptoms)) == symptoms
+    assert [item.message for item in check_run(tmp_path / "run") if item.check != HEALTH] == messages
     loop: Any = WaitingLoop()
     meter = NotingMeter()
     caplog.clear()

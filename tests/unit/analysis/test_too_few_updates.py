@@ -39,6 +39,6 @@ def test_a_rejected_update_does_not_count(tmp_path, scoring, attack, minimum, us
     assert len(verify_chain(reader, full=True).recomputed) == 3
 
     sites = [SiteNodes(key.hex(), key, None) for key in reader.genesis.trainers]
-    methods, remarks = describe_training(reader, sites, 0)
+    methods, remarks, _ = describe_training(reader, sites, 0)
     assert ("took no step in 3 rounds" in " ".join(methods)) == (not used)
     assert sum("left out" in " ".join(each) for each in remarks.values()) == 1

@@ -140,7 +140,7 @@ def test_invalid_model_cannot_pass_as_an_archive(study):
     (study / "model/blocks").mkdir()
     for name in ("flobc.blocks", "flobc.json", "flobc.vector"):
         run_command("verify study/model", 3)
-        with pytest.raises(UsageError, match="files of a model"):
+        with pytest.raises(VerificationError):
             verify(study / "model")
         (study / "model" / name).unlink()
     assert "CHAIN-60" in run_command("verify study/model", 3)

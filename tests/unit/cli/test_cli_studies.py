@@ -307,7 +307,7 @@ def test_sizes_count_once_the_members_approve_them(flobc, sites):
     change = "federation change " + " ".join(f"--add {name}/{name}.card" for name in NAMES)
     shares = "east 100 (10.0%), north 200 (20.0%), south 600 (60.0%), west 100 (10.0%)"
     assert f"the sizes of patients become {shares}" in flobc(f"{change} --dir south")
-    assert "flobc site card DIR --size patients=N" in flobc(f"study propose early synthetic {TERMS}")
+    assert "states its size on a new card" in flobc(f"study propose early synthetic {TERMS}")
     assert json.loads(show(flobc, sites, "early", "--json"))["sizes"] == {}
 
     for name in ("east", "north"):
@@ -410,7 +410,7 @@ def test_a_dry_run_shows_the_schema_and_the_sites_counts_and_publishes_nothing(f
     eligible = sum(float(row.split(",")[0]) >= 55 for row in Path("table.csv").read_text().split()[1:])
     shown = flobc(f"study propose overview --label relapse --where 'age>=55' --rounds 0 --dry-run {TERMS}")
     assert '"name": "weight"' in shown
-    assert re.search(f"patients +{eligible}; not eligible {200 - eligible}", shown)
+    assert re.search(f"patients +excluded: not eligible {200 - eligible}; .*; included {eligible};", shown)
     assert not sites.read_board()
     assert "--epochs has no effect" in flobc(f"study propose overview --rounds 0 --epochs 2 {TERMS}", code=2)
     assert "--label" in flobc(f"study propose overview --rounds 0 {TERMS}", code=2)

@@ -61,7 +61,7 @@ def test_a_misplaced_block_is_broken_and_indexing_continues(tmp_path: Path, heig
             assert f"<h1>Block {FORGED}</h1>" in page
             update = next(row["id"] for row in explorer.queries.stream_updates() if row["height"] == FORGED)
             assert sentence in client.get(f"/updates/{update.hex()}").text
-            assert "CHAIN-8" not in client.get("/blocks/2").text
+            assert "CHAIN-8" not in client.get("/blocks/2").text.partition("<h1>")[2]
     finally:
         server.stop()
 
@@ -74,7 +74,7 @@ def test_a_test_metric_is_shown_if_blocks_state_none(tmp_path: Path) -> None:
         lines = [{"height": height, "loss": 1.0, "r2": height / 8} for height in range(BLOCKS + 1)]
         (root / "rounds.jsonl").write_text("\n".join(map(json.dumps, lines)))
         page = explorer.render("live.html", **explorer._describe_overview())
-        assert "<dt>r2</dt><dd>0.5000 <small>model 4; test set</small></dd>" in page
+        assert "<dt>r2</dt><dd>0.5000 <small>model 4; test set, not certified</small></dd>" in page
         assert "r2 on the test set" in page
         assert "<dt>Accuracy</dt>" not in page
     finally:
@@ -117,7 +117,7 @@ def test_the_headline_is_that_of_the_newest_measured_model(tmp_path: Path) -> No
     explorer = Explorer(open_chain(root), is_trusted=True)
     blocks = [{"height": 4, "metric": 500_000}]
     try:
-        for tested, expected in ((2, (0.5, 3, "validators' data")), (4, (0.75, 4, "test set"))):
+        for tested, expected in ((2, (0.5, 3, "validators' data")), (4, (0.75, 4, "test set, not certified"))):
             (root / "rounds.jsonl").write_text(json.dumps({"height": tested, "loss": 1.0, "accuracy": 0.75}))
             assert explorer._find_headline(blocks) == ("Accuracy", *expected)
     finally:

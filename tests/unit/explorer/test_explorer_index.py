@@ -27,9 +27,7 @@ def build_index(chain: MadeChain, blocks: int) -> Index:
     index = Index(chain.genesis)
     first = chain.blocks.get(1)
     assert first is not None
-    index.add(
-        [IndexedBlock(height, renumber(first, height), None, None, float(height)) for height in range(1, blocks + 1)]
-    )
+    index.add([IndexedBlock(height, renumber(first, height), None, None) for height in range(1, blocks + 1)])
     return index
 
 
@@ -76,7 +74,6 @@ def list_queries(chain: MadeChain, index: Index) -> dict[str, Callable[[], objec
         "newest updates": lambda: queries.list_latest_updates(8),
         "broken": queries.list_broken,
         "totals": queries.read_totals,
-        "rate": queries.measure_rate,
         "curve": queries.read_curve,
         "trainer": lambda: queries.count_outcomes(trainer),
         "trainer's updates": lambda: queries.list_updates(trainer, middle),
@@ -131,8 +128,3 @@ def test_a_page_has_a_fixed_number_of_blocks(indices: tuple[Index, Index]) -> No
     page = Queries(indices[1]).list_blocks(LONG // 2)
     assert [row["height"] for row in page.rows] == list(range(LONG // 2 - 1, LONG // 2 - 1 - PAGE, -1))
     assert (page.older, page.newer) == (LONG // 2 - PAGE, LONG // 2 + PAGE)
-
-
-def test_the_rate_of_rounds_follows_from_arrival_times(indices: tuple[Index, Index]) -> None:
-    """These blocks arrived one second apart."""
-    assert Queries(indices[0]).measure_rate() == pytest.approx(60)

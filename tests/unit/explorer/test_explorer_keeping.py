@@ -82,7 +82,6 @@ def test_a_later_start_resumes_where_the_index_ends(simulation: ExploredChain, k
             len(block.accepted) for height in range(1, 8) if (block := simulation.blocks.get(height)) is not None
         )
         # The arrival times of blocks from while no explorer ran are unknown.
-        assert viewer.explorer.queries.measure_rate() is None
         assert compute_header_digest(simulation.chain.state.head.header).hex() in viewer.get("/blocks/7").text
 
 

@@ -77,12 +77,15 @@ def test_streams_are_bounded_by_address_and_released(monkeypatch: pytest.MonkeyP
         with ExitStack() as streams:
             for _ in range(2):
                 assert streams.enter_context(viewer.client.stream("GET", "/events")).status_code == 200
-            for path in ("/events", "/verify/events"):
-                assert "Too many viewers" in viewer.get(path, 503).text
+            assert "Too many viewers" in viewer.get("/events", 503).text
             viewer.get("/")
-        viewer.wait_for(lambda: viewer.client.get("/verify/events").status_code == 200, "a seat")
-        for _ in range(5):  # each gives its seat back
-            viewer.wait_for(lambda: viewer.client.get("/verify/events").status_code == 200, "a seat")
+
+        def find_seat() -> bool:
+            with viewer.client.stream("GET", "/events") as answer:
+                return answer.status_code == 200
+
+        for _ in range(6):  # each gives its seat back
+            viewer.wait_for(find_seat, "a seat")
 
 
 def test_streams_are_bounded_in_total() -> None:

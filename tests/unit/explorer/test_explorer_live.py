@@ -8,15 +8,13 @@ from typing import Any
 
 import pytest
 
-from flobc import run
 from flobc.adapters.prometheus import Metrics
 from flobc.explorer.live_indexer import EventBroadcaster
-from flobc.explorer.state import Verification
 from flobc.protocol.blocks import EMPTY_BODY, Block
-from tests.support.explored import ExploredChain, Viewer, explored
+from tests.support.explored import ExploredChain, Viewer, explored, read_state
 from tests.support.scraping import scrape
 from tests.support.selection import slow_except
-from tests.support.waiting import NEVER_S, finish, wait_until
+from tests.support.waiting import NEVER_S, finish
 
 
 def read_event(lines: Iterator[str], height: int) -> Any:
@@ -39,11 +37,6 @@ def test_viewers_get_an_event_for_each_new_block() -> None:
             assert '"/blocks/3"' in read_event(lines, 3)["html"]
         viewer.wait_for(lambda: not viewer.explorer.hub.streams, "the end of a stream whose viewer left")
 
-        # Blocks that arrive live have arrival times, and so a rate.
-        viewer.simulation.grow(3)
-        viewer.wait_for_height(6)
-        assert viewer.explorer.queries.measure_rate() is not None
-
 
 @pytest.mark.slow
 def test_a_chain_without_blocks_has_pages_too() -> None:
@@ -64,14 +57,14 @@ def test_pages_are_served_while_the_ledger_is_down_and_then_catch_up() -> None:
         viewer.simulation.shut()
         viewer.wait_for(lambda: viewer.explorer.follower.condition.trouble is not None, "trouble")
         text = viewer.get("/").text
-        assert "Reconnecting." in text
+        assert read_state(text, "health") == "unreachable"
         assert '"/blocks/3"' in text
         assert "Cannot get block 2: no server reachable" in viewer.get("/blocks/2", 503).text
         assert viewer.client.get("/readyz").status_code == 200
         viewer.simulation.grow(2)
         viewer.simulation.open()
         viewer.wait_for_height(5)
-        viewer.wait_for(lambda: "Reconnecting." not in viewer.get("/").text, "recovery")
+        viewer.wait_for(lambda: read_state(viewer.get("/").text, "health") != "unreachable", "recovery")
         viewer.get("/blocks/5")
 
 
@@ -110,7 +103,7 @@ def test_an_invalid_block_is_marked_and_indexing_continues(lie: Callable[[Block]
     try:
         viewer.wait_for_height(5)
         overview = viewer.get("/").text
-        assert "are invalid" in overview
+        assert read_state(overview, "verdict") == "forged"
         assert rule in overview
         page = viewer.get("/blocks/3").text
         assert "<strong>BROKEN.</strong>" in page
@@ -156,34 +149,34 @@ def test_a_block_that_is_changed_later_is_marked_on_its_page() -> None:
         assert "votes on update" in viewer.get("/blocks/4").text
 
 
-def run_verification(viewer: Viewer) -> str:
-    viewer.explorer.verification._ended_s = 0.0
-    assert viewer.client.post("/verify").status_code == 303
-    with viewer.client.stream("GET", "/verify/events") as answer:
-        events = [json.loads(line.removeprefix("data: ")) for line in answer.iter_lines() if line.startswith("data: ")]
-    assert events[-1]["state"] == viewer.explorer.verification.progress.state
-    return str(events[-1]["html"])
+def await_verdict(viewer: Viewer, state: str) -> str:
+    def has_state() -> bool:
+        assert viewer.client.post("/verify").status_code == 303
+        return read_state(viewer.get("/summary").text, "verdict") == state
+
+    viewer.wait_for(has_state, f"the verdict {state}")
+    return viewer.get("/verify").text
 
 
-def test_the_light_client_says_whether_the_chain_is_valid() -> None:
+def test_pages_say_checking_until_the_verifier_has_a_verdict() -> None:
     with explored(5) as viewer:
-        assert "Nothing was verified yet" in viewer.get("/verify").text
-        assert "All 5 blocks are linked and certified" in run_verification(viewer)
-        head = viewer.simulation.chain.state.head_digest.hex()
-        assert head in viewer.get("/verify").text
+        viewer.simulation.models.may_answer.clear()
+        assert read_state(viewer.get("/").text, "verdict") == "checking"
+        viewer.simulation.models.may_answer.set()
+        assert viewer.simulation.chain.state.head_digest.hex() in await_verdict(viewer, "genuine")
         viewer.simulation.blocks.lies[4] = cut_certificate
         viewer.simulation.shut()
         viewer.simulation.open()  # a ledger caches what it has served
-        viewer.wait_for(lambda: "height 4 breaks CHAIN-6" in run_verification(viewer), "a verification that reaches it")
-        assert "BROKEN" in viewer.get("/verify").text
+        assert "height 4 breaks CHAIN-6" in await_verdict(viewer, "forged")
 
 
-def test_repeated_requests_share_one_verification() -> None:
+def test_viewers_share_one_verification(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flobc.explorer.chain_check.MIN_PAUSE_S", NEVER_S)
     with explored(3) as viewer:
-        run_verification(viewer)
-        first = viewer.explorer.verification.progress
-        viewer.client.post("/verify")
-        assert viewer.explorer.verification.progress is first
+        viewer.wait_for(lambda: read_state(viewer.get("/").text, "verdict") == "genuine", "the verdict")
+        first = viewer.explorer.check.result
+        viewer.get("/blocks")
+        assert (viewer.explorer.check.progress, viewer.explorer.check.result is first) == (None, True)
 
 
 def test_a_ledger_without_states_costs_the_trust_only() -> None:
@@ -236,7 +229,7 @@ def test_requests_viewers_and_verifications_are_counted() -> None:
 
         viewer.client.post("/verify")
         viewer.wait_for(
-            lambda: read_total(metrics, "flobc_web_verifications_total", result="holds") == 1, "the verification"
+            lambda: read_total(metrics, "flobc_web_verifications_total", result="genuine") >= 1, "the verification"
         )
         viewer.wait_for(lambda: read_total(metrics, "flobc_ready") == 1, "readiness")
         assert read_total(metrics, "flobc_height") == 3
@@ -256,12 +249,3 @@ def test_closing_ends_a_waiting_stream_without_another_event(monkeypatch: pytest
 
     assert finish(asyncio.run, watch())[1:] == [b'data: "now"\n\n']
     assert hub.streams == 0
-
-
-def test_a_verification_reads_all_pages_of_headers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flobc.explorer.state.PAGE", 2)
-    result = run(task="examples.numpy_task:task", trainers=2, validators=1, workers=1, rounds=3)
-    verification = Verification(result.open_chain())
-    verification.start()
-    wait_until(lambda: verification.progress.is_over, "the verification's end")
-    assert (verification.progress.state, verification.progress.head) == ("holds", result.state.head_digest.hex())

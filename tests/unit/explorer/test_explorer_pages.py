@@ -17,6 +17,7 @@ from safetensors.numpy import load
 from starlette.responses import StreamingResponse
 
 from flobc.chain.summary import get_trust_shares
+from flobc.chain.verdict import Verdict
 from flobc.explorer.server import THREADS
 from flobc.explorer.training_page import _send_csv
 from flobc.protocol.blocks import Block, compute_header_digest
@@ -99,7 +100,7 @@ def test_each_page_is_complete_and_runs_no_foreign_script(viewer: Viewer) -> Non
         assert "49" not in re.findall(r"<h1>(.*?)</h1>", answer.text)[0]
         reader = Reader()
         reader.feed(answer.text)
-        assert reader.scripts <= {"/static/live.js", "/static/check.js", "/static/compare.js", "/static/verify.js"}
+        assert reader.scripts <= {"/static/live.js", "/static/check.js", "/static/compare.js", "/static/refresh.js"}
         assert not reader.findings, path
     assert "&lt;script&gt;alert(1)" in viewer.get("/").text
 
@@ -137,7 +138,7 @@ def test_a_search_query_is_escaped(viewer: Viewer) -> None:
 )
 def test_a_missing_page_is_explained_in_one_sentence(viewer: Viewer, path: str, words: str) -> None:
     answer = viewer.get(path, 404)
-    sentence = re.findall(r'<p class="empty">(.*?)</p>', answer.text, re.DOTALL)
+    sentence = re.findall(r'<p class="empty" id="error">(.*?)</p>', answer.text, re.DOTALL)
     assert len(sentence) == 1
     assert words in sentence[0]
     assert sentence[0].endswith(".")
@@ -232,10 +233,11 @@ def test_a_digest_of_several_things_lists_them(viewer: Viewer) -> None:
 
 def test_files_hold_every_block_and_update(viewer: Viewer) -> None:
     blocks = viewer.simulation.chain.blocks
-    rows = list(csv.DictReader(io.StringIO(viewer.get("/blocks.csv").text)))
+    rows = list(csv.DictReader(io.StringIO(viewer.get("/blocks.csv").content.decode("utf-8-sig"))))
     assert [int(row["height"]) for row in rows] == list(range(1, BLOCKS + 1))
-    assert float(rows[4]["accuracy"]) == blocks[4].header.metric / SCORE_ONE
-    updates = list(csv.DictReader(io.StringIO(viewer.get("/updates.csv").text)))
+    assert float(rows[4]["validation_accuracy"]) == blocks[5].header.metric / SCORE_ONE
+    assert not rows[-1]["validation_loss"], "no block has measured the newest model"
+    updates = list(csv.DictReader(io.StringIO(viewer.get("/updates.csv").content.decode("utf-8-sig"))))
     assert [row["update"] for row in updates] == [
         item.update.hex() for block in blocks for item in block.body.decisions
     ]
@@ -258,12 +260,11 @@ def test_a_deleted_model_is_reported_as_missing(viewer: Viewer) -> None:
     assert set(models.asked) == {viewer.simulation.chain.blocks[19].header.model}
 
 
-def test_a_second_download_of_a_model_is_asked_to_retry(viewer: Viewer) -> None:
-    """A waiting request would hold a thread that pages need."""
-    models = viewer.simulation.models
-    models.asked.clear()
-    models.may_answer.clear()
-    with ThreadPoolExecutor(1) as others:
+def test_a_second_download_of_a_model_is_asked_to_retry() -> None:
+    """A waiting request would hold a thread that pages need. No verification has filled this ledger's cache."""
+    with explored(9) as viewer, ThreadPoolExecutor(1) as others:
+        models = viewer.simulation.models
+        models.may_answer.clear()
         first = others.submit(viewer.get, "/models/7.vector")
         try:
             viewer.wait_for(lambda: bool(models.asked), "the first download")
@@ -390,10 +391,10 @@ def test_the_validators_page_says_what_was_forgotten(viewer: Viewer, monkeypatch
 
 def test_a_long_file_is_sent_in_pieces_that_hold_each_row_once() -> None:
     async def receive() -> list[str]:
-        response = _send_csv("long.csv", ["number"], ((number,) for number in range(450)))
+        response = _send_csv("long.csv", Verdict("genuine"), ["number"], ((number,) for number in range(450)))
         assert isinstance(response, StreamingResponse)
         return [str(piece) async for piece in response.body_iterator]
 
     pieces = finish(asyncio.run, receive())
     assert len(pieces) > 1
-    assert "".join(pieces).splitlines() == ["number", *map(str, range(450))]
+    assert "".join(pieces).splitlines() == ["\ufeffnumber", *map(str, range(450))]

@@ -22,7 +22,7 @@ VALIDATORS = 2
 @pytest.fixture
 def simulation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ServiceSimulation]:
     """A resting chain, whose model counts as converged from the first block on."""
-    monkeypatch.setattr(resting, "EARLIEST_HEIGHT", EARLIEST)
+    monkeypatch.setattr(resting, "RESTING_HEIGHT", EARLIEST)
     monkeypatch.setattr(convergence, "BLOCKS", JUDGED)
     monkeypatch.setattr(problem_notices, "has_converged", lambda _: True)
     params = build_joint_params("bsp", round_timeout_ms=ENDLESS_MS)

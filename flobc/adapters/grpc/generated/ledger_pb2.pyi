@@ -171,6 +171,24 @@ class ListNoticesResponse(_message.Message):
     notices: _containers.RepeatedCompositeFieldContainer[TrainerNotice]
     def __init__(self, notices: _Optional[_Iterable[_Union[TrainerNotice, _Mapping]]] = ...) -> None: ...
 
+class GetPulseRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class GetPulseResponse(_message.Message):
+    __slots__ = ("age_s", "round_s", "lacks", "is_quiet", "is_over")
+    AGE_S_FIELD_NUMBER: _ClassVar[int]
+    ROUND_S_FIELD_NUMBER: _ClassVar[int]
+    LACKS_FIELD_NUMBER: _ClassVar[int]
+    IS_QUIET_FIELD_NUMBER: _ClassVar[int]
+    IS_OVER_FIELD_NUMBER: _ClassVar[int]
+    age_s: float
+    round_s: float
+    lacks: str
+    is_quiet: bool
+    is_over: bool
+    def __init__(self, age_s: _Optional[float] = ..., round_s: _Optional[float] = ..., lacks: _Optional[str] = ..., is_quiet: _Optional[bool] = ..., is_over: _Optional[bool] = ...) -> None: ...
+
 class GetGenesisRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...

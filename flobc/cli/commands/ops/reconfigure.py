@@ -8,7 +8,8 @@ from typing import NamedTuple
 import click
 
 from flobc.chain.block_checks import read_newest_state
-from flobc.chain.local_system_directory import require_more_blocks
+from flobc.chain.local_system_directory import is_served, is_system_directory, require_more_blocks
+from flobc.chain.local_system_directory import load_plan as load_system_plan
 from flobc.chain.named_code import require_named_task
 from flobc.chain.reconfiguration import (
     Changes,
@@ -246,6 +247,12 @@ def status(location: ChainLocation, console: Console) -> None:
     """
     with closing(location.open()) as reader:
         state = read_newest_state(reader)
+    # A system that has finished makes no block that would have the newest approvals.
+    root = location.path
+    if root is not None and is_system_directory(root) and is_served(root):
+        from flobc.ops.open_round import read_open_round  # noqa: PLC0415 - loads the Kafka client
+
+        state = read_open_round(load_system_plan(root).kafka, state, if_overdue=False)
 
     approved_plans = {key: entry.plan.hex() for key, entry in state.core.approvals.items() if entry.plan}
     approvals = {key.hex(): approved_plans.get(key) for key in state.validators}
@@ -267,15 +274,18 @@ def status(location: ChainLocation, console: Console) -> None:
             "reconfigured by",
             f"block {', '.join(map(str, reconfiguration_heights))}" if reconfiguration_heights else "no block",
         ),
-        *((validator_names[key], f"key {key}, {_describe_approval(plan)}") for key, plan in approvals.items()),
+        *(
+            (validator_names[key], f"key {key}, {_describe_approval(plan, state.height)}")
+            for key, plan in approvals.items()
+        ),
         ("training", ", ".join(f"{name} {value}" for name, value in training.items() if value)),
         ("scheduled plan", progress or "none"),
     ]
     console.answer({**data, "names": validator_names, "training": training}, shown)
 
 
-def _describe_approval(plan: str | None) -> str:
-    return f"approves plan {plan[:12]}" if plan else "no plan"
+def _describe_approval(plan: str | None, height: int) -> str:
+    return f"approves plan {plan[:12]}" if plan else f"no plan as of block {height}"
 
 
 def print_plan(

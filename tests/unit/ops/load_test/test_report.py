@@ -22,7 +22,7 @@ def write(output: Path, measurements: list[Measurement], plan: LoadPlan = PLAN) 
 
 def test_the_report_in_all_its_forms(tmp_path: Path) -> None:
     write(tmp_path, [measure(step, share=0.95 if step.trainers == BUSY else 0.3) for step in STEPS])
-    rows = list(csv.DictReader(io.StringIO((tmp_path / "report.csv").read_text())))
+    rows = list(csv.DictReader(io.StringIO((tmp_path / "report.csv").read_text("utf-8-sig"))))
     data = json.loads((tmp_path / "report.json").read_text())
     text = (tmp_path / "report.md").read_text()
     assert [row["ratio"] for row in rows] == [point["ratio"] for point in data["points"]] == [s.name for s in STEPS]

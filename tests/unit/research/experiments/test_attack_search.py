@@ -101,7 +101,7 @@ def test_the_command_reports_a_worst_case_that_can_be_repeated(tmp_path: Path, p
 
     found = json.loads(capsys.readouterr().out)
     trials, repeated = (
-        list(csv.DictReader((tmp_path / "out" / name).read_text().splitlines()))
+        list(csv.DictReader((tmp_path / "out" / name).read_text("utf-8-sig").splitlines()))
         for name in ("trials.csv", "confirmations.csv")
     )
     assert abs(float(trials[0]["lost"])) < 3  # the defaults are honest

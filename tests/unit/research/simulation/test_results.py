@@ -19,7 +19,7 @@ ATTACKED = TINY.replace("trainers: 4", "trainers: 6") + "attacks: {trainers: ['s
 
 
 def read_rows(path: Path) -> list[dict[str, str]]:
-    with path.open(newline="") as file:
+    with path.open(newline="", encoding="utf-8-sig") as file:
         return list(csv.DictReader(file))
 
 

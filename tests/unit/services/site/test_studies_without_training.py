@@ -140,7 +140,10 @@ def test_the_stewards_results_are_those_of_the_export(finished):
     pages = StewardPages(finished["south"].files, "")
     address = f"results/{finished['south'].get_view().digest.hex()[:32]}"
     for name in ("results.html", "tables/table1.csv"):
-        assert pages.resolve(f"{address}/{name}") == (finished.folder / "relapse" / name).read_bytes()
+        assert (
+            re.sub(rb"\n<p><a [^>]*>Back to the study</a></p>", b"", pages.resolve(f"{address}/{name}"))
+            == (finished.folder / "relapse" / name).read_bytes()
+        )
 
 
 def test_an_export_does_not_wait_for_an_offline_site(sites, capsys):
@@ -148,7 +151,7 @@ def test_an_export_does_not_wait_for_an_offline_site(sites, capsys):
     sites["south"].set_policy()
     digest = propose(sites)
     page = StewardPages(sites["south"].files, "").resolve(f"studies/{digest.hex()[:32]}")
-    assert dict(page.values["reviews"][0]["figures"])["patients"].startswith(f"{SIZES['south']};")
+    assert f"included {SIZES['south']};" in dict(page.values["reviews"][0]["figures"])["patients"]
     sites.lose("west")
     assert sites["south"].ask(Approve(digest)) == ""
     assert (

@@ -33,7 +33,9 @@ def gather(*sites, kind="training"):
 
 
 def read_table(results, name):
-    return list(csv.DictReader(build_tables(PerformanceSummary(results))[name].encode_csv().decode().splitlines()))
+    return list(
+        csv.DictReader(build_tables(PerformanceSummary(results))[name].encode_csv().decode("utf-8-sig").splitlines())
+    )
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -44,7 +46,8 @@ def test_the_first_sentence_says_whether_anything_was_learnt(kind):
         for strength in (2, 0, -1)
     )
     assert good.endswith(
-        "600 test patients at 2 sites that trained the model, which is better than the constant answer."
+        "600 test patients at 2 sites that trained the model, which is better than the constant answer. "
+        "Over 2 sites, it is better than what each site has trained alone."
     )
     assert "nothing was learnt" in tossed
     assert "which is worse than the constant answer" in inverse

@@ -75,8 +75,8 @@ def site(tmp_path):
 def test_unusual_codes_need_a_steward_once(label, codes, is_usual):
     study = Sites().propose(build_description()).proposed
     study = replace(study, proposal=replace(study.proposal, schema=build_schema(label, RECORD | codes)))
-    assert Rule().matches(study, "south", 1e-5, is_reviewed=False) == is_usual
-    assert Rule().matches(study, "south", 1e-5, is_reviewed=True)
+    assert (Rule().find_objection(study, "south", 1e-5, is_reviewed=False) is None) == is_usual
+    assert Rule().find_objection(study, "south", 1e-5, is_reviewed=True) is None
 
 
 @pytest.mark.parametrize(

@@ -72,7 +72,7 @@ def test_an_approval_does_not_cover_a_later_conflict():
         sites.states["south"] = approve(sites.sites["south"], sites.states["south"], sites.board, study.id, 0)
     sites.step()
     assert [item.name for item in sites.states["south"].participations] == ["first"]
-    assert describe_wait(sites.sites["south"], sites.states["south"], sites.board, second, 0) == "steward"
+    assert describe_wait(sites.sites["south"], sites.states["south"], sites.board, second, 0)[0] == "steward"
 
 
 def test_a_consent_that_was_never_used_does_not_count(sites):

@@ -5,14 +5,18 @@ import re
 import shlex
 from contextlib import closing
 from http.client import HTTPConnection
+from pathlib import Path
 
 import pytest
 
 from flobc.adapters.filesystem.site_requests import mark_running
 from flobc.cli.main import main
 from flobc.explorer.local_pages import serving_locally
+from flobc.studies.results.disclosure import release
+from flobc.studies.results.figures import Cell, Characteristic, Flow, SiteFigures
 from flobc.studies.site.job_folder import build_failure
-from flobc.studies.site.requests import Approve
+from flobc.studies.site.report_preview import show_figures
+from flobc.studies.site.requests import Approve, Decline
 from flobc.studies.site.steward_pages import StewardPages
 from tests.support.memory_sites import memory_sites
 from tests.support.scraping import add_up, scrape
@@ -28,7 +32,9 @@ def sites(tmp_path, monkeypatch):
 
 @pytest.fixture
 def address(sites):
-    with serving_locally(StewardPages(sites["south"].files, "--dir south").resolve, "127.0.0.1", 0) as address:
+    with serving_locally(
+        StewardPages(sites["south"].files, "--dir south", Path("south")).resolve, "127.0.0.1", 0
+    ) as address:
         yield address
 
 
@@ -55,6 +61,69 @@ def test_the_pages_command_approves_the_study(sites, address):
     assert "No study waits for you" in fetch(address)
     assert "<summary>approve</summary>" in fetch(address, "/log")
     assert list_conditions(sites["south"]) == []
+
+
+def test_the_pages_command_declines_with_the_stewards_own_words(sites, address, monkeypatch):
+    sites.propose()
+    command = shlex.split(re.search(r"flobc (study decline [^<]+)", fetch(address))[1])
+    with sites.stepping():
+        assert main(command) == main([*command, "--reason", "WHY"]) == 2
+        monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+        monkeypatch.setattr("builtins.input", lambda _: "Our patients did not agree")
+        assert main(command) == 0
+    sites.settle()
+    assert sites["north"].get_answer(site="south") == "declined: Our patients did not agree"
+
+
+def test_the_pages_command_starts_a_stopped_site(sites, address, monkeypatch):
+    sites.propose()
+    sites["south"].ask(Decline(sites["south"].get_view().digest, "no"))
+    sites["south"].service.stop()
+    started = []
+    monkeypatch.setattr("os.execv", lambda _, words: started.extend(words))
+    assert main(shlex.split(re.search(r"flobc (site run [^<]+)", fetch(address))[1])) == 0
+    assert f"--dir={sites['south'].root}" in started
+    assert main(["site", "run", "west"]) == 2, "a site that has stored nothing needs its federation"
+
+
+def test_a_wait_has_its_reason(sites, address):
+    sites["south"].set_policy("approve: [{max_rounds: 1, min_sites: 1, min_validators: 1, min_examples: 0}]")
+    sites.propose(rounds=400)
+    assert "standing consent does not cover it: the study has 400 rounds, and max_rounds is 1" in fetch(address)
+    assert sites["west"].get_view().wait_reason == "a steward decides about each study on patients"
+
+
+def test_a_record_is_published_only_once_the_board_has_it(sites, address):
+    digest = sites.propose()
+    sites.set_away(True)
+    assert sites["south"].ask(Decline(digest, "no")) == ""
+    assert "<td>published</td>" not in fetch(address, "/log")
+    sites.set_away(False)
+    sites.settle()
+    assert fetch(address, "/log").count("<td>published</td>") == 1
+    assert "<td>sending</td>" not in fetch(address, "/log")
+
+
+def test_pages_say_how_much_has_left_the_site_after_a_stop(sites, address):
+    digest = sites.propose()
+    for site in sites.values():
+        site.submit(Approve(digest))
+    sites.settle()
+    sites["south"].report(height=2)
+    sites.step()
+    sites["south"].ask(Decline(digest, "no"))
+    for path in ("/", "/log", f"/studies/{digest.hex()[:32]}"):
+        assert "no update in 2 rounds, and what the validator measured in each" in fetch(address, path)
+
+
+def test_the_review_has_the_ranges_that_readers_will_derive():
+    outcome = Characteristic(
+        name="outcome", kind="category", cells=(Cell(name="no", count=12), Cell(name="yes", count=2))
+    )
+    exact = SiteFigures(
+        rows="all", min_patients=5, flow=Flow(patients=14, train=0, validation=0, test=14), outcome=outcome
+    )
+    assert dict(show_figures(release(exact, 5, b"")))["outcome"] == "class 0: 10 to 13; class 1: fewer than 5"
 
 
 def test_the_pages_are_local_read_only_and_escaped(sites, address):
