@@ -6,6 +6,7 @@ import numpy as np
 
 from flobc.config.value_types import NO_TRAINERS
 from flobc.errors import Choice, DecisionError
+from flobc.learning.data.task_uri import PREFIX, is_pretrained, parse_data_name
 from flobc.learning.task_api.model_spec import build_layout
 from flobc.learning.task_api.site_fit import (
     ACCEPT,
@@ -43,6 +44,10 @@ def require_decisions(prepared: PreparedChain, shards: Shards, *, can_leave_out:
     accepted_groups = set(select_sites("accept_sites", settings.accept_sites, all_groups))
     if not (trainer_groups and is_trust_by_evidence(params)) or not (names := name_sites(settings, shards)):
         return
+
+    kind, _, options = prepared.genesis.task.partition(":")
+    if kind == PREFIX and settings.start_from is None and not is_pretrained(parse_data_name(options).model):
+        return  # its weights are random, and with few inputs they can fit some sites by chance
 
     fits = _measure_sites(prepared, shards, names)
     decided = {

@@ -330,7 +330,7 @@ def write_chain_report(summary: ChainSummary, output: Path, command: str) -> Non
 
 def _align_with_model(row: Mapping[str, Any], next_row: Mapping[str, Any]) -> dict[str, Any]:
     """Return a block's row with the validators' figures of its own model, which only the next block states."""
-    aligned = {}
+    aligned: dict[str, Any] = {}
     for name, value in row.items():
         aligned |= {f"validation_{name}": next_row.get(name)} if name in ("metric", "loss") else {name: value}
     return aligned

@@ -112,5 +112,5 @@ def test_no_sequence_of_studies_estimates_an_update_better_than_one_sum():
 
 @pytest.mark.parametrize("rule", ["consent.describe_conflict", "policy.list_variations"])
 def test_without_either_rule_the_search_finds_an_update(rule, monkeypatch):
-    monkeypatch.setattr(f"flobc.studies.rules.{rule}", lambda *_, **__: None)
+    monkeypatch.setattr(f"flobc.studies.rules.{rule}", lambda *_, **__: "")
     assert any(compute_gain(run_studies(Random(seed))) > 0.5 for seed in range(SEQUENCES))

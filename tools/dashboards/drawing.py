@@ -27,7 +27,7 @@ from grafana_foundation_sdk.models.dashboard import (
     VariableSort,
 )
 
-from flobc.adapters.prometheus.metric_definitions import PHASE_METRIC, PHASE_RENEWAL_S
+from flobc.adapters.prometheus.metric_definitions import PHASE_RENEWAL_S
 from tools.dashboards.layout import CHAIN, Dashboard, Limit, Panel, pick
 
 TAG = "flobc"
@@ -102,7 +102,7 @@ def draw(layout: Dashboard) -> str:
 def _build_annotation(name: str, matcher: str, colour: str) -> dict[str, object]:
     """Return an annotation with a region for each phase. The library lacks the fields that only Prometheus has."""
     # An announcement is older by up to one scrape interval, which is a minute by default.
-    current = f"{pick(PHASE_METRIC, matcher)} > time() - {60 + 2 * PHASE_RENEWAL_S}"
+    current = f"{pick('flobc_load_test_phase_timestamp_seconds', matcher)} > time() - {60 + 2 * PHASE_RENEWAL_S}"
     query = dashboard.AnnotationQuery().name(name).datasource(SOURCE).icon_color(colour)
     built = query.expr(f"group by ({CHAIN}, ratio, phase) ({current})").build()
     return {**built.to_json(), "step": "5s", "titleFormat": "{{ratio}} {{phase}}", "textFormat": "{{release}}"}

@@ -21,7 +21,7 @@ from prometheus_client import (
     start_http_server,
 )
 
-from flobc.adapters.prometheus.metric_definitions import CATALOGUE, PHASE_METRIC, Phase
+from flobc.adapters.prometheus.metric_definitions import CATALOGUE, Phase
 from flobc.errors import UsageError
 from flobc.host.listeners import choose_host
 from flobc.ports.telemetry import Meter
@@ -91,13 +91,15 @@ class Metrics(Meter):
 
     def _read_phase(self) -> None:
         """Export the phase of a load test with the time of its announcement, or none."""
-        self.clear(PHASE_METRIC)
+        self.clear("flobc_load_test_phase_timestamp_seconds")
         if self._phase_file is None:
             return
 
         with contextlib.suppress(OSError):  # no load test has run
             if match := _PHASE.fullmatch(self._phase_file.read_text(errors="replace").strip()):
-                self.set(PHASE_METRIC, self._phase_file.stat().st_mtime, **match.groupdict())
+                self.set(
+                    "flobc_load_test_phase_timestamp_seconds", self._phase_file.stat().st_mtime, **match.groupdict()
+                )
 
     def close(self) -> None:
         """Stop serving."""

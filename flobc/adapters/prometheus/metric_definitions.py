@@ -33,7 +33,6 @@ class Metric:
 
 
 Phase = Literal["scale", "warm-up", "measure", "drain", "check"]
-PHASE_METRIC = "flobc_load_test_phase_timestamp_seconds"
 PHASE_FILE = "load-test-phase"
 """Name of a file in a service's data directory. It holds ``RATIO PHASE`` during a load test, and then nothing."""
 PHASE_RENEWAL_S = 10
@@ -60,7 +59,11 @@ SERVICE = (
         ("setting",),
     ),
     Metric("flobc_restarts", "How often in a row this service has ended without being asked to."),
-    Metric(PHASE_METRIC, "Time at which a load test last announced its present phase.", ("ratio", "phase")),
+    Metric(
+        "flobc_load_test_phase_timestamp_seconds",
+        "Time at which a load test last announced its present phase.",
+        ("ratio", "phase"),
+    ),
     Metric("flobc_busy_seconds_total", "Seconds in which at least one job ran. Otherwise the service waits."),
     Metric("flobc_min_interval_seconds", "Shortest time between the starts of a trainer's rounds; 0 without a limit."),
     Metric("flobc_job_seconds", "Duration of a job on a worker thread.", ("work",), _JOB_S),

@@ -9,7 +9,7 @@ import logging
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from statistics import median_high
+from statistics import fmean, median_high
 
 import numpy as np
 
@@ -26,6 +26,8 @@ _FEWEST_VALIDATED = 50
 """With fewer validation examples, the training examples are measured, although the model may know them by heart."""
 MOST_EXAMPLES = 256
 """They give a fit to about 5 points."""
+_SHUFFLES = 4
+"""A single shuffle would add as much noise to a fit as the examples do."""
 _TRAINED_PERCENT = 30
 """The usual fit from which a model counts as trained. One with random weights reaches about 10."""
 _FAR_RATIO = 5
@@ -93,8 +95,10 @@ def _measure_kappa(task: Task, vector: Vector, examples: Examples, accuracy: flo
     """Return the part of the errors on shuffled labels that a model avoids on the true ones, or 0 if it is unknown."""
     if math.isnan(accuracy) or has_capability(task, PartitionedTask):  # the labels of partitions stay inside the task
         return 0
-    shuffled_labels = examples.labels[np.random.default_rng(0).permutation(len(examples))]
-    chance = task.evaluate(vector, Examples(examples.features, shuffled_labels)).accuracy
+    shuffles = np.random.default_rng(0).permuted(np.tile(np.arange(len(examples)), (_SHUFFLES, 1)), axis=1)
+    chance = fmean(
+        task.evaluate(vector, Examples(examples.features, examples.labels[rows])).accuracy for rows in shuffles
+    )
     return (accuracy - chance) / (1 - chance) if chance < 1 else 0
 
 

@@ -403,7 +403,7 @@ class SiteService:
         for participation in self._state.participations:
             if self._nodes.is_settled(participation):
                 progress = self._nodes.get_progress(participation.name, participation.study)
-                self._publisher.log_totals(participation, progress and progress.height, now_s)
+                self._publisher.log_totals(participation, progress.height if progress else None, now_s)
 
     def _read_site(self) -> Site:
         """Reload the policy, and return the site with it.

@@ -46,4 +46,4 @@ def test_a_trainer_has_its_totals_and_its_last_outcome() -> None:
 
 def test_counts_by_reason_become_columns() -> None:
     rows = [{"height": 1, "rejected": {}}, {"height": 2, "rejected": {"fault": 3}, "test_r2": 0.5}]
-    assert build_rows_csv(rows) == "height,test_r2,rejected_fault\n1,,0\n2,0.5,3\n"
+    assert build_rows_csv(rows) == "\ufeffheight,test_r2,rejected_fault\n1,,0\n2,0.5,3\n"

@@ -9,7 +9,7 @@ import httpx
 import pytest
 
 from flobc.adapters.prometheus import Metrics
-from flobc.adapters.prometheus.metric_definitions import PHASE_FILE, PHASE_METRIC
+from flobc.adapters.prometheus.metric_definitions import PHASE_FILE
 from flobc.ops.load_test.node_metrics import compute_busy_share, read_busy
 from flobc.ops.load_test.phases import announcing, write_local_phase
 from flobc.ops.load_test.plan import LoadStep
@@ -46,7 +46,8 @@ def test_the_share_is_the_busiest_node_s_or_absent() -> None:
 def test_a_phase_comes_from_the_validator_s_file_and_from_no_client(tmp_path: Path) -> None:
     def list_shown() -> list[str]:
         lines = httpx.get(f"http://{address}/metrics").text.splitlines()
-        return [line.split()[0].removeprefix(PHASE_METRIC) for line in lines if line.startswith(PHASE_METRIC)]
+        name = "flobc_load_test_phase_timestamp_seconds"
+        return [line.split()[0].removeprefix(name) for line in lines if line.startswith(name)]
 
     with closing(Metrics()) as metrics:
         address = metrics.serve("127.0.0.1:0", tmp_path / "nodes" / "validator-0" / PHASE_FILE)
