@@ -15,7 +15,7 @@ import numpy as np
 
 from flobc.errors import TransientError
 from flobc.learning.task_api.capabilities import PartitionedTask, has_capability
-from flobc.learning.task_api.task import Examples, Task, Vector
+from flobc.learning.task_api.task import Evaluation, Examples, Task, Vector
 from flobc.text.formatting import show_count
 
 logger = logging.getLogger(__name__)
@@ -79,7 +79,7 @@ def measure_fit(task: Task, vector: Vector, num_trained: int, examples: Examples
     try:
         with np.errstate(all="ignore"):  # a task may divide by a norm
             constant_loss = task.evaluate(constant_model, examples).loss
-        kappa = _measure_kappa(task, vector, examples, measured.accuracy)
+        kappa = _measure_kappa(task, vector, examples, measured, constant_loss)
     except TransientError:
         raise
     except Exception as error:  # a user's task may raise anything for such a model, or for made-up examples
@@ -91,15 +91,19 @@ def measure_fit(task: Task, vector: Vector, num_trained: int, examples: Examples
     return Fit(round(100 * min(1, max(0, kappa, 1 - measured.loss / constant_loss))), measured.examples)
 
 
-def _measure_kappa(task: Task, vector: Vector, examples: Examples, accuracy: float) -> float:
+def _measure_kappa(task: Task, vector: Vector, examples: Examples, measured: Evaluation, constant_loss: float) -> float:
     """Return the part of the errors on shuffled labels that a model avoids on the true ones, or 0 if it is unknown."""
-    if math.isnan(accuracy) or has_capability(task, PartitionedTask):  # the labels of partitions stay inside the task
+    # The labels of partitions stay inside the task.
+    if math.isnan(measured.accuracy) or has_capability(task, PartitionedTask) or not constant_loss > 0:
         return 0
     shuffles = np.random.default_rng(0).permuted(np.tile(np.arange(len(examples)), (_SHUFFLES, 1)), axis=1)
-    chance = fmean(
-        task.evaluate(vector, Examples(examples.features, examples.labels[rows])).accuracy for rows in shuffles
-    )
-    return (accuracy - chance) / (1 - chance) if chance < 1 else 0
+    shuffled = [task.evaluate(vector, Examples(examples.features, examples.labels[rows])) for rows in shuffles]
+    chance = fmean(each.accuracy for each in shuffled)
+    kappa = (measured.accuracy - chance) / (1 - chance) if chance < 1 else 0
+
+    # With few inputs, random weights can point the right way by luck. They are never sure, so shuffling costs them
+    # hardly any loss.
+    return min(kappa, (fmean(each.loss for each in shuffled) - measured.loss) / constant_loss)
 
 
 def find_unserved(fits: Mapping[str, Fit]) -> list[str]:
