@@ -47,6 +47,7 @@ def test_a_strategy_earns_within_its_bounds(strategy: str) -> None:
     assert lowest < own_reward / statistics.fmean(rewards.values()) < highest
 
 
+@pytest.mark.slow
 def test_other_keys_move_no_share_and_equal_trainers_get_no_order() -> None:
     """JOINT-3: the network of ``digits`` fits into a sketch, although one of its eight tensors has most weights."""
     options = {"task": "digits", "trainers": 4, "validators": 2, "rounds": 3, "steps": 3}

@@ -118,6 +118,7 @@ def test_a_liar_neither_closes_an_interval_nor_widens_it_beyond_the_honest_sprea
 
 @pytest.mark.parametrize("validators", [2, 3, 4, 7, 16])
 @pytest.mark.parametrize("blocks", [1, 12])
+@pytest.mark.slow
 def test_nine_of_ten_intervals_cover_the_mean_of_noisy_validators(
     result: RunResult, validators: int, blocks: int
 ) -> None:

@@ -85,6 +85,7 @@ def test_few_examples_or_a_few_served_sites_prove_nothing():
     assert find_unserved({"east": Fit(90, 256), "north": Fit(0, 256), "west": Fit(0, 256)}) == []
 
 
+@pytest.mark.slow
 def test_each_of_the_three_commands_begins_the_run(flobc):
     question = flobc(f"run {OWN_CLASSES} --rounds 1 --trainers 4 --dir run --new --json", code=2)
     assert re.search(r"avoids 0 % at site-3, but typically 9\d % at 3 other sites", question)
@@ -119,6 +120,7 @@ def test_a_wrong_name_is_refused(flobc, options, message):
     assert message in flobc(f"run {options} --dir run", code=2)
 
 
+@pytest.mark.slow
 def test_results_and_card_begin_with_a_site_that_lost_its_weight(flobc):
     warning = "The model may not fit site-3, whose updates lost weight in the training."
     output = flobc("run tests.support.tuned_task:wrong_codes --accept-sites site-3 --rounds 8 --dir run")
