@@ -15,7 +15,7 @@ import flobc
 from examples.numpy_task import task
 from flobc.adapters.filesystem.stores import FileBlocks
 from flobc.chain.seeded_keys import derive_identity
-from flobc.errors import DataError, TransientError
+from flobc.errors import DataError, DecisionError, TransientError
 from flobc.learning.data.mnist_files import find_image_set
 from flobc.node import joint_score_measurement
 from flobc.node.aggregation import UpdateEngine
@@ -341,7 +341,9 @@ def test_attackers_that_reverse_the_first_steps_do_not_hold_a_network_at_its_sta
 def test_a_trained_model_learns_the_classes_of_a_new_site_with_the_mark_that_the_run_advises() -> None:
     """JOINT-7, AGG-W10: the loss hardly falls at the other sites, and their updates vanish."""
     options = {"task": "digits:differ=classes,trained=true", "seed": 1, "encryption": False, "workers": 1}
-    (notice,) = (row for row in flobc.run(**options).notices if row["kind"] == "lost_weight")
+    with pytest.raises(DecisionError, match="serves site-3 far worse"):
+        flobc.run(**options)
+    (notice,) = (row for row in flobc.run(accept_sites="site-3", **options).notices if row["kind"] == "lost_weight")
     assert "--known-to-differ site-3" in str(notice)
     result = flobc.run(known_to_differ="site-3", **options)
     assert min(row["accuracy"] for row in result.sites) > 0.85
