@@ -180,7 +180,9 @@ def test_training_continues_with_new_rows_and_from_an_export(flobc):
     assert by_site(summary["sites"])["east"] > 0.85
     flobc("model export run --out model")
     assert "| all | 184 |" in Path("model/README.md").read_text()
-    continued, _ = flobc("run --data sites --start-from model --rounds 1 --validators 1 --dir next")
+    continued, _ = flobc(
+        "run --data sites --start-from model --accept-sites west.csv --rounds 1 --validators 1 --dir next"
+    )
     assert continued["accuracy_by_height"]["0"] == summary["test_accuracy"]
     assert len(continued["trust"]) == 4
     flobc("model export next --out continued")
