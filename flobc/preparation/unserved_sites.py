@@ -45,8 +45,8 @@ def require_decisions(prepared: PreparedChain, shards: Shards, *, can_leave_out:
     if not (trainer_groups and is_trust_by_evidence(params)) or not (names := name_sites(settings, shards)):
         return
 
-    kind, _, options = prepared.genesis.task.partition(":")
-    if kind == PREFIX and settings.start_from is None and not is_pretrained(parse_data_name(options).model):
+    kind, _, data_name = prepared.genesis.task.partition(":")
+    if kind == PREFIX and settings.start_from is None and not is_pretrained(parse_data_name(data_name).model):
         return  # its weights are random, and with few inputs they can fit some sites by chance
 
     fits = _measure_sites(prepared, shards, names)
