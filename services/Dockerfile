@@ -124,13 +124,23 @@ FROM torch-installer AS learner-packages
 RUN uv pip install -r torch-needs.txt -r pyproject.toml \
       --extra data --extra kubernetes --extra services --extra torch --extra tracing
 
-# The layers that trainers and validators share. Large layers that rarely change come first.
-FROM runtime AS learner
+# The layers of all images that train. Large layers that rarely change come first.
+FROM runtime AS torch-runtime
+USER 0:0
+# torch.compile calls a compiler while it runs, for CPUs and for GPUs.
+# hadolint ignore=DL3008
+RUN command -v g++ || { apt-get update && apt-get install -y --no-install-recommends g++ && rm -rf /var/lib/apt/lists/*; }
+USER 10001:10001
 COPY --from=torch /opt/torch /opt/torch
+# GKE mounts the GPU's driver in /usr/local/nvidia, and tells no one.
+ENV PYTHONPATH=/app:/opt/torch \
+    PATH=$PATH:/opt/torch/bin:/usr/local/nvidia/bin \
+    LD_LIBRARY_PATH=/usr/local/nvidia/lib64
+
+FROM torch-runtime AS learner
 COPY --from=learner-packages /opt/venv /opt/venv
 COPY --from=library /app /app
 COPY --from=kernels /usr/local/share/flobc /usr/local/share/flobc
-ENV PYTHONPATH=/app:/opt/torch PATH=$PATH:/opt/torch/bin
 
 FROM learner AS validator
 COPY services/validator/flobc_validator /app/flobc_validator
@@ -156,13 +166,11 @@ FROM torch-installer AS site-packages
 RUN uv pip install -r torch-needs.txt -r pyproject.toml \
       --extra data --extra explorer --extra kubernetes --extra results --extra services --extra torch --extra tracing
 
-# A site and its studies, each of which runs all four programs in one pod. It shares the torch layer with learners.
-FROM runtime AS site
-COPY --from=torch /opt/torch /opt/torch
+# A site and its studies, each of which runs all four programs in one pod.
+FROM torch-runtime AS site
 COPY --from=site-packages /opt/venv /opt/venv
 COPY --from=library /app /app
 COPY --from=kernels /usr/local/share/flobc /usr/local/share/flobc
-ENV PYTHONPATH=/app:/opt/torch PATH=$PATH:/opt/torch/bin
 COPY services/ledger/flobc_ledger /app/flobc_ledger
 COPY services/explorer/flobc_explorer /app/flobc_explorer
 COPY services/validator/flobc_validator /app/flobc_validator

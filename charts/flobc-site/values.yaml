@@ -146,7 +146,7 @@ studies:
   # The Redis of the study's ledger.
   redis:
     # The container image.
-    image: redis:8.2.2
+    image: redis:8.12.2
     # Its requests and limits. Redis uses half of the memory limit for blocks and models.
     resources:
       requests: {cpu: 20m, memory: 64Mi}

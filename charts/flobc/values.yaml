@@ -492,7 +492,7 @@ redis:
   # A single server with an append-only file on its own volume, and without eviction.
   bundled:
     # An image with redis-server and redis-cli on the PATH.
-    image: redis:8.2.2
+    image: redis:8.12.2
     # The size of its volume.
     storage: 5Gi
     # The storage class of the volume; "" means the cluster's default.
@@ -662,7 +662,7 @@ monitoring:
     # Prometheus, which scrapes the metrics of all services.
     prometheus:
       # The container image.
-      image: prom/prometheus:v3.5.0
+      image: prom/prometheus:v3.17.1
       # How long metrics are stored.
       retention: 24h
       # Resource requests and limits of the pod.
@@ -672,7 +672,7 @@ monitoring:
     # Grafana, with read-only dashboards. It needs no login, because it shows only what the metrics ports do.
     grafana:
       # The container image.
-      image: grafana/grafana:12.1.1
+      image: grafana/grafana:13.2.3
       # Resource requests and limits of the pod.
       resources:
         requests: {cpu: 50m, memory: 128Mi}

@@ -19,15 +19,14 @@ python:
   command: [python3]
   programs: [python, pip, cat, cmp, cp, mkdir, mv, rm, sleep, tail, tar]
 redis:
-  image: redis:8.2.2
-  source: github.com/redis/docker-library-redis, debian/Dockerfile, as the history of the image of 2025-10-21 records it
-  distribution: Debian 12
+  image: redis:8.12.2
+  source: github.com/redis/docker-library-redis, debian/Dockerfile at v8.12.2
+  distribution: Debian 13
   libc: glibc
   shell: dash
   entrypoint: [docker-entrypoint.sh]
   command: [redis-server]
   workdir: /data
-  volumes: [/data]
   users: {redis: "999:999"}
   folders: {/data: "999:999 755"}
   writes: [--dir]
@@ -56,8 +55,8 @@ kafka:
   programs: [java, bash, cat, ls, mkdir, readlink, rmdir, sleep, stat]
   busybox: [awk, find, grep, sed, tar]
 prometheus:
-  image: prom/prometheus:v3.5.0
-  source: github.com/prometheus/prometheus, Dockerfile at v3.5.0; its base is quay.io/prometheus/busybox
+  image: prom/prometheus:v3.17.1
+  source: github.com/prometheus/prometheus, Dockerfile at v3.17.1; its base is quay.io/prometheus/busybox
   distribution: BusyBox
   libc: none
   shell: busybox
@@ -72,10 +71,10 @@ prometheus:
   programs: [prometheus, promtool]
   busybox: [cat, ls, readlink, sleep, stat, wget]
 grafana:
-  image: grafana/grafana:12.1.1
+  image: grafana/grafana:13.2.3
   source: >-
-    github.com/grafana/grafana, Dockerfile and packaging/docker/run.sh, read in copies from before and after this
-    version, which agree on these facts
+    github.com/grafana/grafana, Dockerfile and packaging/docker/run.sh of 12.3. For 13.2, only its issues were read:
+    the plug-in for Prometheus lies in /usr/share/grafana/data/plugins-bundled.
   distribution: Alpine
   libc: musl
   shell: busybox

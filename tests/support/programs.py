@@ -23,8 +23,6 @@ DEBIAN_PACKAGES = {
     "haproxy": "haproxy",
     "javac": "openjdk-25-jdk-headless",
     "openssl": "openssl",
-    "prometheus": "prometheus",
-    "promtool": "prometheus",
     "redis-server": "redis-server",
     "tinyproxy": "tinyproxy-bin",
 }

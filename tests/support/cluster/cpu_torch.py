@@ -1,8 +1,8 @@
 """A package index with torch for CPUs, for machines that cannot reach PyTorch's own index.
 
 The ordinary wheel brings 4 GB of CUDA libraries, and copying those takes most of the time of a cluster test.
-conda-forge builds the same version for CPUs. This module packs that build as a wheel, so that ``services/Dockerfile``
-installs it with its default commands.
+conda-forge builds torch for CPUs, but gets a release months after PyPI. This module packs its newest build as a wheel
+of the wanted version, so that ``services/Dockerfile`` installs it with its default commands.
 """
 
 import functools
@@ -19,19 +19,9 @@ from tests.support.cluster.binaries import get_cache, install_package
 
 # A fixed port, because the address is part of the key under which Docker caches the layer.
 _ADDRESS = ("127.0.0.1", 15002)
+_VERSION = "2.14.1"
 _BUILD = "cpu_generic_py314*"
 _TAG = "cp314-cp314-linux_x86_64"
-
-
-def has_torch(version: str) -> bool:
-    """Return whether conda-forge has this version. It gets a new one some weeks after PyPI."""
-    command = ["micromamba", "search", "--override-channels", "--channel", "conda-forge", f"pytorch={version}={_BUILD}"]
-    return f" {version} " in subprocess.run(command, capture_output=True, text=True, check=False).stdout
-
-
-def install_torch(version: str) -> Path:
-    """Return the prefix of conda-forge's torch for the images' Python."""
-    return install_package("pytorch", version, _BUILD)
 
 
 @contextmanager
@@ -40,7 +30,7 @@ def serve_index(version: str) -> Iterator[str]:
     index = get_cache() / "torch-index"
     wheel = index / "torch" / f"torch-{version}+cpu-{_TAG}.whl"
     if not wheel.exists():
-        _pack_wheel(install_torch(version), version, wheel)
+        _pack_wheel(install_package("pytorch", _VERSION, _BUILD), version, wheel)
     handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=str(index))
     with http.server.ThreadingHTTPServer(_ADDRESS, handler) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -61,9 +51,9 @@ def _pack_wheel(prefix: Path, version: str, wheel: Path) -> None:
     # torch's libraries look for their dependencies in their own folder
     files |= {f"torch/lib/{path.name}": path for path in _list_libraries(prefix)}
 
-    installed_info = packages / f"torch-{version}.dist-info"
+    installed_info = packages / f"torch-{_VERSION}.dist-info"
     wheel_info = f"torch-{version}+cpu.dist-info"
-    metadata = (installed_info / "METADATA").read_text().replace(f"Version: {version}", f"Version: {version}+cpu")
+    metadata = (installed_info / "METADATA").read_text().replace(f"Version: {_VERSION}", f"Version: {version}+cpu")
     files[f"{wheel_info}/entry_points.txt"] = installed_info / "entry_points.txt"  # for torchrun
 
     wheel.parent.mkdir(parents=True, exist_ok=True)

@@ -16,14 +16,13 @@ from pathlib import Path
 from flobc.adapters.detached_processes import DetachedProcess
 from flobc.version import __version__
 from tests.support.cluster.binaries import get_cache
-from tests.support.cluster.cpu_torch import has_torch, serve_index
+from tests.support.cluster.cpu_torch import serve_index
 from tests.support.cluster.stand_ins import DEBIAN, LABEL, STAND_INS, prepare_debian, prepare_stand_in
 from tests.support.images import IMAGES
 from tools.setup import find_cpu_wheel
 
 ROOT = Path(__file__).resolve().parents[3]
 ROLES = ("ledger", "explorer", "validator", "trainer", "site")
-TORCH_VERSION = (ROOT / "requirements" / "torch.txt").read_text().partition("\ntorch==")[2].split()[0]
 _START_S = 60
 
 
@@ -90,7 +89,7 @@ def build_images(engine: Engine) -> list[str]:
 def build_services(engine: Engine, source: Path, tag: str, roles: Sequence[str]) -> list[str]:
     """Build the images of these services from a checkout, and return their names."""
     names = []
-    with provide_torch() as arguments:
+    with provide_torch(source) as arguments:
         options = ["--network", "host"] if arguments else []
         options += [f"--build-arg={name}={value}" for name, value in arguments.items()]
         for role in roles:
@@ -120,15 +119,14 @@ def _answers(client: str, environment: dict[str, str]) -> bool:
 
 
 @contextmanager
-def provide_torch() -> Iterator[dict[str, str]]:
-    """Yield the build arguments with which the images get torch. There are none if PyTorch's index can be reached."""
-    if find_cpu_wheel(TORCH_VERSION, []):
+def provide_torch(source: Path = ROOT) -> Iterator[dict[str, str]]:
+    """Yield the build arguments with which a checkout's images get torch; none if PyTorch's index can be reached."""
+    version = (source / "requirements" / "torch.txt").read_text().partition("\ntorch==")[2].split()[0]
+    if find_cpu_wheel(version, []):
         yield {}
-    elif has_torch(TORCH_VERSION):
-        with serve_index(TORCH_VERSION) as index:
-            yield {"TORCH_INDEX": index}
     else:
-        yield {"TORCH": "locked"}
+        with serve_index(version) as index:
+            yield {"TORCH_INDEX": index}
 
 
 def provide_image(engine: Engine, name: str) -> None:

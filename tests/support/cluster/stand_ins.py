@@ -13,6 +13,7 @@ from pathlib import Path
 from flobc.ops.local.kafka import fetch_jars
 from tests.support.cluster.binaries import get_cache, install_package
 from tests.support.images import IMAGES, Image
+from tests.support.prometheus import find_prometheus
 
 RECIPES = Path(__file__).with_name("images")
 DEBIAN = "localhost/flobc-test/debian:trixie"
@@ -48,6 +49,10 @@ def prepare_stand_in(name: str) -> Path:
         # The original has no bytecode and no tests either.
         unwanted = shutil.ignore_patterns("__pycache__", "test", "tests", "idle_test", "site-packages")
         shutil.copytree(prefix / "lib" / "python3.14", folder / "library", ignore=unwanted)
+        shutil.copytree(prefix / "include" / "python3.14", folder / "headers")
+    if name == "prometheus":
+        for program in ("prometheus", "promtool"):
+            shutil.copy(find_prometheus(program), folder)
     if name == "kafka":
         shutil.copytree(fetch_jars(), folder / "libs")
     software = (RECIPES / f"{name}.Dockerfile").read_text()

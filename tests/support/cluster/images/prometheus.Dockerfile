@@ -1,5 +1,6 @@
-# Debian's Prometheus 2.
+# Prometheus as .ci/install has built it.
 FROM localhost/flobc-test/debian:trixie
 RUN apt-get update && \
-    apt-get install -y --no-install-recommends busybox prometheus promtool && \
+    apt-get install -y --no-install-recommends busybox && \
     rm -rf /var/lib/apt/lists/*
+COPY prometheus promtool /usr/bin/

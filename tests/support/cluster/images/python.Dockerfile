@@ -6,6 +6,7 @@ RUN apt-get update && \
     rm -rf /var/lib/apt/lists/*
 COPY python3.14 /usr/local/bin/
 COPY library /usr/local/lib/python3.14
+COPY headers /usr/local/include/python3.14
 RUN ln -s python3.14 /usr/local/bin/python3 && ln -s python3 /usr/local/bin/python && \
     PYTHONDONTWRITEBYTECODE=1 python -m ensurepip --default-pip && find /usr/local -name '*.pyc' -delete
 # The certificates that this machine trusts, so that pip reaches what pip reaches here.
