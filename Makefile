@@ -13,9 +13,12 @@ ARGS ?=
 TAG ?= 3.0.0
 TRAINERS ?= 6
 VALIDATORS ?=
-# The name of the kind cluster.
+# The name of the kind cluster, or of minikube's profile.
 CLUSTER ?= flobc
-PLAN ?= examples/load/release.yaml
+# minikube has less than half of kind's memory, so it gets its own values and plan. Only `up` and `load` ask the cluster.
+IS_MINIKUBE = $(shell kubectl get nodes --selector minikube.k8s.io/name --output name 2>/dev/null)
+VALUES ?= $(if $(IS_MINIKUBE),k8s/values-minikube.yaml,k8s/values-kind.yaml)
+PLAN ?= $(if $(IS_MINIKUBE),examples/load/minikube.yaml,examples/load/release.yaml)
 FLOWER_VENV ?= .venv-flower
 BIN := $(VENV)/bin
 # Targets for users need only FLoBC. The others need the tools for tests and checks too.
@@ -26,7 +29,7 @@ ROLES ?= $(CHART_ROLES) site
 IMAGES := $(foreach role,$(CHART_ROLES),flobc-$(role):$(TAG))
 LOCKS := $(patsubst %,requirements/%.txt,uv lock torch)
 
-.PHONY: help setup demo run kafka test test-slow test-base test-lowest test-flower test-gpu test-machines test-newest soak zoo e2e-cluster e2e-kind release-check version cluster-tools check bench proto docs vectors stored site charts dashboards images kind-up up scale load down kind-down lock clean
+.PHONY: help setup demo run kafka test test-slow test-base test-lowest test-flower test-gpu test-machines test-newest soak zoo e2e-cluster e2e-kind e2e-minikube release-check version cluster-tools check bench proto docs vectors stored site charts dashboards images kind-up minikube-up up scale load down kind-down minikube-down lock clean
 .DEFAULT_GOAL := help
 
 help: ## show this list
@@ -127,13 +130,21 @@ e2e-kind: $(READY) ## the first install and skaffold, on a new kind cluster with
 	$(MAKE) --no-print-directory kind-up CLUSTER=flobc-e2e && \
 	$(MAKE) --no-print-directory e2e-cluster SKIPS=/dev/null FILES="$(patsubst %,tests/cluster/test_%.py,original_images first_install skaffold)"
 
+e2e-minikube: export KUBECONFIG = $(CURDIR)/build/e2e-minikube.kubeconfig
+e2e-minikube: $(READY) ## the guide's commands for minikube, on a new cluster with the real images
+	@mkdir -p build
+	@trap 'minikube delete --profile flobc-e2e; rm -f "$$KUBECONFIG"' EXIT; trap 'exit 130' INT TERM; \
+	$(MAKE) --no-print-directory images ROLES="$(CHART_ROLES)" ARGS= && \
+	MINIKUBE_MEMORY=3072 $(MAKE) --no-print-directory minikube-up CLUSTER=flobc-e2e && \
+	$(MAKE) --no-print-directory e2e-cluster SKIPS=/dev/null FILES=tests/cluster/test_minikube.py
+
 release-check: $(READY) ## every check that exists; resumes after the parts that have passed; PARTS="soak zoo" chooses
 	@$(BIN)/python -m tools.release_check $(PARTS)
 
 version: $(READY) ## set the version everywhere: make version VERSION=3.0.0
 	@$(BIN)/python -m tools.version "$(VERSION)"
 
-cluster-tools: $(READY) ## install the programs of that node from conda-forge, with micromamba
+cluster-tools: $(READY) ## install the programs of that node with micromamba, and compile Prometheus 3 with Go
 	@PYTHONPATH=. $(BIN)/python -m tests.support.cluster.binaries
 
 check: $(READY) ## style, types, import rule, spelling, hosts and paths, generated code
@@ -180,17 +191,32 @@ dashboards: $(READY) ## Grafana's dashboards, made by tools/dashboards
 images: ## the services' images, in the Docker engine here: make images TAG=mine
 	@for role in $(ROLES); do BUILDX_NO_DEFAULT_ATTESTATIONS=1 docker build -f services/Dockerfile --target $$role -t flobc-$$role:$(TAG) $(ARGS) . || exit 1; done
 
+# What both kinds of cluster need. The target's name begins with the program's.
+define prepare_cluster
+@for program in docker $(@:-up=) kubectl helm; do command -v $$program >/dev/null || { echo "make $@ needs $$program, and there is none on the PATH: install it and try again." >&2; exit 1; }; done
+@docker info >/dev/null 2>&1 || { echo "make $@ needs a running Docker engine, and docker info fails: start Docker, or get the right to use it, and try again." >&2; exit 1; }
+$(1)
+@docker image inspect $(IMAGES) >/dev/null 2>&1 || $(MAKE) --no-print-directory images ROLES="$(CHART_ROLES)" ARGS=
+endef
+
+define check_kind
+@kind version | awk -F '[ v.]+' '$$2 == 0 && $$3 < 33 {print "make $@ needs kind 0.33 or newer, because under NetworkPolicies the network of an older one stalls: upgrade it and try again."; exit 1}' >&2
+@docker info --format '{{.MemTotal}}' | awk '$$1 < 6 * 2^30 {printf "Docker has %.1f GiB of memory, so some pods may not start; give it 8 GiB.\n", $$1 / 2^30}' >&2
+endef
+
 kind-up: ## a Kubernetes cluster in Docker, with the images in it; builds missing images
-	@for program in docker kind kubectl helm; do command -v $$program >/dev/null || { echo "make kind-up needs $$program, and there is none on the PATH: install it and try again." >&2; exit 1; }; done
-	@docker info >/dev/null 2>&1 || { echo "make kind-up needs a running Docker engine, and docker info fails: start Docker, or get the right to use it, and try again." >&2; exit 1; }
-	@docker info --format '{{.MemTotal}}' | awk '$$1 < 6 * 2^30 {printf "Docker has %.1f GiB of memory, so some pods may not start; give it 8 GiB.\n", $$1 / 2^30}' >&2
-	@docker image inspect $(IMAGES) >/dev/null 2>&1 || $(MAKE) --no-print-directory images ROLES="$(CHART_ROLES)" ARGS=
+	$(call prepare_cluster,$(check_kind))
 	@if kind get clusters | grep -qx $(CLUSTER); then kind export kubeconfig --name $(CLUSTER); else kind create cluster --name $(CLUSTER) --config k8s/kind.yaml --wait 5m; fi
 	@kind load docker-image --name $(CLUSTER) $(IMAGES)
 
+minikube-up: ## the same with minikube, in its default size
+	$(call prepare_cluster)
+	@minikube start --profile $(CLUSTER)
+	@minikube image load --profile $(CLUSTER) $(IMAGES)
+
 up: ## install or upgrade the chart in the cluster that kubectl speaks to, and wait for the first block
 	@kubectl apply -f k8s/namespace.yaml
-	@helm upgrade --install flobc charts/flobc -n flobc -f k8s/values-kind.yaml --set scaling=external,monitoring.bundled.enabled=true,image.tag=$(TAG) $(ARGS)
+	@helm upgrade --install flobc charts/flobc -n flobc -f $(VALUES) --set scaling=external,monitoring.bundled.enabled=true,image.tag=$(TAG) $(ARGS)
 	@sh k8s/wait.sh
 
 scale: $(USER_READY) ## another ratio there, while the chain trains: make scale TRAINERS=6 VALIDATORS=2
@@ -204,6 +230,9 @@ down: ## uninstall it; keys, chain and volumes stay
 
 kind-down: ## delete the kind cluster, and the chain with it
 	@kind delete cluster --name $(CLUSTER)
+
+minikube-down: ## delete minikube's cluster, and the chain with it
+	@minikube delete --profile $(CLUSTER)
 
 lock: $(READY) ## resolve the dependencies again: make lock ARGS="--upgrade"
 	@PATH="$(BIN):$$PATH" $(BIN)/python tools/lock.py $(ARGS)

@@ -21,6 +21,7 @@ from typing import Any
 import helm_python
 import yaml
 
+from flobc.ops.local.kafka import SHARED_PROPERTIES
 from tools.chart_programs import GENERATED, build_definitions, build_names
 from tools.generated import ROOT, write_or_check
 
@@ -210,7 +211,9 @@ def main(arguments: list[str]) -> int:
 
     # First, because the charts themselves contain these files.
     names = {CHART / "files" / "names.yaml": HEADING + yaml.safe_dump(build_names(), default_flow_style=None)}
-    status = write_or_check(describe() | describe(SITE_CHART) | copy_helpers() | names, arguments, "make charts")
+    kafka = {CHART / "files" / SHARED_PROPERTIES.name: HEADING + SHARED_PROPERTIES.read_text().partition("\n")[2]}
+    files = describe() | describe(SITE_CHART) | copy_helpers() | names | kafka
+    status = write_or_check(files, arguments, "make charts")
     if status:
         return status
 

@@ -614,8 +614,9 @@ networkPolicy:
   enabled: true
   # The ports of the cluster's name servers, as their pods listen; OpenShift has 5353.
   dnsPorts: [53]
-  # The ports of the Kubernetes API, for the chart's Jobs and the bundled Prometheus.
-  kubernetesPorts: [443, 6443]
+  # The ports of the Kubernetes API, for the chart's Jobs and the bundled Prometheus; minikube has 8443, and MicroK8s 16443.
+  # `kubectl get endpointslice kubernetes -n default` shows yours.
+  kubernetesPorts: [443, 6443, 8443, 16443]
   # The ports of an HTTP proxy that trainers use (FLOBC_HTTP_PROXY in `trainers.extraEnv`).
   proxyPorts: []
   # Where all pods may also connect, such as to the control plane of a service mesh; as `egress` in a NetworkPolicy.
@@ -667,7 +668,7 @@ monitoring:
       retention: 24h
       # Resource requests and limits of the pod.
       resources:
-        requests: {cpu: 50m, memory: 256Mi}
+        requests: {cpu: 50m, memory: 128Mi}
         limits: {memory: 512Mi}
     # Grafana, with read-only dashboards. It needs no login, because it shows only what the metrics ports do.
     grafana:
@@ -675,8 +676,8 @@ monitoring:
       image: grafana/grafana:13.2.3
       # Resource requests and limits of the pod.
       resources:
-        requests: {cpu: 50m, memory: 128Mi}
-        limits: {memory: 384Mi}
+        requests: {cpu: 50m, memory: 256Mi}
+        limits: {memory: 1Gi}
   # A PodMonitor for the Prometheus Operator.
   podMonitor:
     # Whether to create it.

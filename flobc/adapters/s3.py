@@ -13,13 +13,15 @@ from typing import IO, Any
 
 import boto3
 from botocore.config import Config
-from botocore.exceptions import BotoCoreError, ClientError, ConnectionError, HTTPClientError
+from botocore.exceptions import BotoCoreError, ClientError, ConnectionError, HTTPClientError, IncompleteReadError
 
 from flobc.errors import TransientError, UsageError
 from flobc.ports.remote_file import open_remote_file
 
 SCHEME = "s3://"
 RETRY_S = 5.0
+ATTEMPTS = 7
+"""How often a request is made. boto3's pauses between them add up to about half a minute."""
 PIECE_BYTES = 32 << 20
 """Size of an upload's pieces. One is in memory. A store accepts 10,000 of them, so a file has at most 335 GB."""
 BLOCK_BYTES = 4 << 20
@@ -31,7 +33,7 @@ _DEFAULT_REGION = "us-east-1"
 class BucketStore:
     """Stores files in a bucket, below a prefix.
 
-    Every method raises TransientError if the store does not answer, and UsageError if it refuses the request.
+    Every method raises TransientError if the store fails or does not answer, and UsageError if it refuses the request.
 
     Args:
         address: ``s3://BUCKET`` or ``s3://BUCKET/PREFIX``.
@@ -68,11 +70,20 @@ class BucketStore:
 
         def fetch(first: int, last: int) -> bytes:
             with self._translating_errors("read"):
-                response = self._client.get_object(Bucket=self._bucket, Key=key, Range=f"bytes={first}-{last}")
-                data: bytes = response["Body"].read()
-                return data
+                return self._download(key, f"bytes={first}-{last}")
 
         return open_remote_file(fetch, size_bytes, BLOCK_BYTES)
+
+    def _download(self, key: str, byte_range: str, attempts: int = ATTEMPTS) -> bytes:
+        """Return a part of a file. boto3 repeats a request only until the answer's headers have come."""
+        body = self._client.get_object(Bucket=self._bucket, Key=key, Range=byte_range)["Body"]
+        try:
+            data: bytes = body.read()
+        except HTTPClientError, IncompleteReadError:
+            if attempts == 1:
+                raise
+            return self._download(key, byte_range, attempts - 1)
+        return data
 
     @contextmanager
     def writing(self, name: str) -> Iterator[IO[bytes]]:
@@ -98,20 +109,28 @@ class BucketStore:
     def _translating_errors(self, verb: str) -> Iterator[None]:
         try:
             yield
-        except (ConnectionError, HTTPClientError) as error:
+        except (ConnectionError, HTTPClientError, IncompleteReadError) as error:
             raise TransientError(
                 f"No S3 store answers for {self.name} ({error}); check AWS_ENDPOINT_URL, or try again later.", RETRY_S
             ) from error
         except (BotoCoreError, ClientError, boto3.exceptions.Boto3Error) as error:
+            if isinstance(error, ClientError) and _is_transient(error.response):
+                raise TransientError(f"Cannot {verb} {self.name} now ({error}); try again later.", RETRY_S) from error
             raise UsageError(
                 f"Cannot {verb} {self.name} ({error}); check the bucket's name, AWS_ENDPOINT_URL and the credentials."
             ) from error
 
 
+def _is_transient(response: Any) -> bool:
+    """Return whether an answer blames the store's state. S3 gives a slow upload the status 400."""
+    status = response.get("ResponseMetadata", {}).get("HTTPStatusCode")
+    return status in (408, 429, 500, 502, 503, 504) or response.get("Error", {}).get("Code") == "RequestTimeout"
+
+
 def _build_config() -> Config:
     # Stores other than Amazon's may reject the checksums that boto3 adds by default.
     return Config(
-        retries={"mode": "standard", "total_max_attempts": 5},
+        retries={"mode": "standard", "total_max_attempts": ATTEMPTS},
         request_checksum_calculation="when_required",
         response_checksum_validation="when_required",
     )

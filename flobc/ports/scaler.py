@@ -59,7 +59,7 @@ class Usage:
     at_s: float
     cpu_s: Mapping[str, float]
     machine_s: Mapping[str, float]
-    cores: Mapping[str, int]
+    cores: Mapping[str, float]
 
 
 class UsageMeter(Protocol):

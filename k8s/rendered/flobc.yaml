@@ -439,25 +439,55 @@ metadata:
   name: flobc-kafka
   labels: {app.kubernetes.io/component: kafka, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
     app.kubernetes.io/version: 3.0.0, helm.sh/chart: flobc-3.0.0}
-data: {server.properties: 'process.roles=broker,controller
+data: {server.properties: '# Made by `make charts`; not to be edited.
 
-    controller.quorum.bootstrap.servers=localhost:9093
-
-    listeners=PLAINTEXT://:9092,CONTROLLER://localhost:9093
+    process.roles=broker,controller
 
     controller.listener.names=CONTROLLER
 
-    # Both listeners demand the password. They keep their names, which the metadata log has stored.
-
-    listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:SASL_PLAINTEXT
-
     inter.broker.listener.name=PLAINTEXT
+
+    # PLAIN, because SCRAM''s users are records of the metadata log, and an existing log would have none.
 
     sasl.enabled.mechanisms=PLAIN
 
     sasl.mechanism.inter.broker.protocol=PLAIN
 
     sasl.mechanism.controller.protocol=PLAIN
+
+    auto.create.topics.enable=false
+
+    group.initial.rebalance.delay.ms=0
+
+    log.retention.check.interval.ms=10000
+
+    # The kernel then sizes the buffers, which makes long links four times as fast.
+
+    socket.send.buffer.bytes=-1
+
+    socket.receive.buffer.bytes=-1
+
+    # A request takes its whole size from the heap when its first bytes arrive. Without this bound, some hundred slow uploads
+
+    # end the broker; with it, further ones wait. Kafka demands that the greatest request fits. Ours have at most 2 MB.
+
+    queued.max.request.bytes=67108864
+
+    socket.request.max.bytes=16777216
+
+    # By default, an idle controller writes two empty records a second, and the log cleaner allocates 128 MiB.
+
+    metadata.max.idle.interval.ms=0
+
+    log.cleaner.dedupe.buffer.size=4194304
+
+    controller.quorum.bootstrap.servers=localhost:9093
+
+    listeners=PLAINTEXT://:9092,CONTROLLER://localhost:9093
+
+    # Both listeners demand the password. They keep their names, which the metadata log has stored.
+
+    listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:SASL_PLAINTEXT
 
     log.dirs=/kafka/data
 
@@ -474,16 +504,6 @@ data: {server.properties: 'process.roles=broker,controller
     share.coordinator.state.topic.replication.factor=1
 
     share.coordinator.state.topic.min.isr=1
-
-    group.initial.rebalance.delay.ms=0
-
-    socket.send.buffer.bytes=-1
-
-    socket.receive.buffer.bytes=-1
-
-    auto.create.topics.enable=false
-
-    log.retention.check.interval.ms=60000
 
     ', log4j2.properties: 'rootLogger.level = INFO
 
@@ -540,7 +560,7 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/component: kafka, app.kubernetes.io/instance: flobc, app.kubernetes.io/name: flobc}
-      annotations: {checksum/config: 316d39c6ace09095fb21c859a323ac19da3db9a0f1eebc067974de06706f6708}
+      annotations: {checksum/config: 287b66393dde0a043aa0f6c9447595171182450deb351a7fa6a85130e3bb9568}
     spec:
       enableServiceLinks: false
       serviceAccountName: flobc-kafka
@@ -965,6 +985,8 @@ spec:
   - ports:
     - {port: 443, protocol: TCP}
     - {port: 6443, protocol: TCP}
+    - {port: 8443, protocol: TCP}
+    - {port: 16443, protocol: TCP}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -996,6 +1018,8 @@ spec:
   - ports:
     - {port: 443, protocol: TCP}
     - {port: 6443, protocol: TCP}
+    - {port: 8443, protocol: TCP}
+    - {port: 16443, protocol: TCP}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -1017,6 +1041,8 @@ spec:
   - ports:
     - {port: 443, protocol: TCP}
     - {port: 6443, protocol: TCP}
+    - {port: 8443, protocol: TCP}
+    - {port: 16443, protocol: TCP}
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -1270,7 +1296,7 @@ spec:
       terminationGracePeriodSeconds: 30
       containers:
       - name: redis
-        image: redis:8.2.2
+        image: redis:8.12.2
         command: [sh, -c, "set -eu\nread -r password </secrets/redis/password || test -n \"$password\"\nexec redis-server\
             \ - --dir /data --appendonly yes --appendfsync everysec --save \"\" --rdbcompression no \\\n    --maxmemory $((MEMORY_BYTES\
             \ / 2)) --maxmemory-policy noeviction <<END\nrequirepass $password\nEND\n"]

@@ -5,12 +5,8 @@ run in their order.
 """
 
 import json
-import re
-import subprocess
-import sys
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -18,9 +14,10 @@ import httpx
 import pytest
 from kubernetes.utils import parse_quantity
 
+from tests.support import slow_uploads
 from tests.support.cluster.cluster import Cluster
-from tests.support.cluster.engine import ROOT
 from tests.support.cluster.release import PATIENCE_S, Release
+from tests.support.cluster.shell import Shell, opening_shell
 from tests.support.dashboards import DASHBOARDS
 from tests.support.images import IMAGES
 from tests.support.prometheus import Prometheus
@@ -29,8 +26,6 @@ BLOCKS = 1000
 SAMPLE_S = 10
 """A kubelet renews its statistics about so often."""
 MIB = 1 << 20
-CUDA_MIB = 128
-"""What docs/operate/kubernetes.md adds to a trainer or a validator if its image has torch with CUDA."""
 PLAN = f"""\
 name: A short load test
 steps: [{{trainers: 2, validators: 1}}, {{trainers: 3, validators: 1}}]
@@ -40,31 +35,6 @@ measure: {{rounds: 5}}
 drain: {{quiet_s: 2, timeout_s: {PATIENCE_S:.0f}}}
 ready_timeout_s: {PATIENCE_S:.0f}
 """
-
-
-@dataclass
-class Shell:
-    """A user's shell in the repository. ``pages`` has the port of each Service whose pages ``make up`` has named.
-
-    ``token`` is the password in the link to the explorer that it has printed.
-    """
-
-    release: Release
-    environment: dict[str, str]
-    pages: dict[str, int]
-    token: str = ""
-
-    def make(self, *words: str) -> str:
-        command = ["make", *words, f"VENV={sys.prefix}"]
-        done = subprocess.run(command, cwd=ROOT, env=self.environment, capture_output=True, text=True, check=False)
-        assert done.returncode == 0, f"{done.stdout}{done.stderr}\n{self.release.describe()}"
-        return done.stdout
-
-    def make_up(self, *options: str) -> None:
-        # A full verification needs all updates, and the tests expect further blocks at any time.
-        printed = self.make("up", f"ARGS=--set kafka.keepUpdates=true,rest=false {' '.join(options)}")
-        self.pages = {name: int(port) for name, port in re.findall(r"port-forward (\S+) (?:\d+:)?(\d+)", printed)}
-        self.token = re.findall(r"/\?token=(\w+)", printed)[0]
 
 
 def fill_in(expression: str) -> str:
@@ -89,15 +59,9 @@ def ask_grafana(grafana: httpx.Client, target: dict[str, Any]) -> bool:
 
 @pytest.fixture(scope="class")
 def shell(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
-    if cluster.kubectl("get", "namespace", "flobc", "--ignore-not-found"):
-        pytest.fail("This test would delete the namespace flobc, which exists; use another cluster.")
-    shell = Shell(Release(cluster, "flobc", "flobc"), cluster.build_environment(tmp_path_factory.mktemp("bin")), {})
-    try:
-        shell.make_up()
-        yield shell
-    finally:
-        cluster.delete_namespace("flobc")
-        cluster.kubectl("wait", "--for=delete", "namespace/flobc", "--timeout=10m", timeout_s=PATIENCE_S)
+    with opening_shell(cluster, tmp_path_factory.mktemp("bin")) as opened:
+        opened.make_up()
+        yield opened
 
 
 class TestTheCommandsOfTheReadme:
@@ -118,6 +82,16 @@ class TestTheCommandsOfTheReadme:
         report = release.verify_in_full("flobc-kafka.flobc.svc:9092")
         assert (report["first"], report["complete"]) == (1, True)
         assert report["height"] > height >= 10
+
+    def test_kafka_survives_a_thousand_slow_uploads_and_the_chain_continues(self, shell: Shell) -> None:
+        release = shell.release
+        restarts = release.count_restarts()
+        arguments = ("flobc-kafka.flobc.svc:9092", "/secrets/kafka/password", "1000")
+        program = ("python", "-c", Path(slow_uploads.__file__).read_text(), *arguments)
+        completed = release.kubectl("exec", "flobc-trainer-0", "-c", "trainer", "--", *program, timeout_s=PATIENCE_S)
+        assert completed.strip() == "1000"
+        release.wait_for_blocks()
+        assert release.count_restarts() == restarts
 
     def test_make_scale_changes_the_ratio(self, shell: Shell) -> None:
         release = shell.release
@@ -187,13 +161,6 @@ def read_statistics(release: Release) -> list[dict[str, Any]]:
     return [pod for pod in pods if pod["podRef"]["namespace"] == release.namespace]
 
 
-def count_pods_with_cuda(release: Release) -> int:
-    """The default images have none. The test node takes torch with CUDA if it can get no other."""
-    ask = ("python", "-c", "import torch; print(bool(torch.version.cuda))")
-    pods = [(pod, role) for role in ("trainer", "validator") for pod in release.list_ready(role)]
-    return sum(release.kubectl("exec", pod, "-c", role, "--", *ask).strip() == "True" for pod, role in pods)
-
-
 def test_the_default_release_needs_no_more_memory_than_it_requests(release: Release, tmp_path: Path) -> None:
     start_s = time.time()
     release.install(tmp_path, {})
@@ -218,6 +185,6 @@ def test_the_default_release_needs_no_more_memory_than_it_requests(release: Rele
         end="",
     )
     assert len(peak) >= len(containers)
-    assert sum(peak.values()) <= requested_mib + CUDA_MIB * count_pods_with_cuda(release)
+    assert sum(peak.values()) <= requested_mib
     assert release.count_restarts() == 0
     assert release.verify()["height"] >= BLOCKS

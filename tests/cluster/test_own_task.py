@@ -7,6 +7,7 @@ import csv
 import hashlib
 import json
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -283,6 +284,25 @@ def test_a_flower_app_trains_from_its_image(project: Project, tmp_path: Path) ->
     app.release.install(tmp_path, app.read_values(), "--set", counts)
     app.release.wait_until("block 2", lambda: app.release.read_height() >= 2)
     assert len(app.release.list_trainers(2)) == 1
+
+
+def test_a_script_with_torch_compile_trains_from_its_image(project: Project, tmp_path: Path) -> None:
+    folder = shutil.copytree(ROOT / "examples" / "script", tmp_path / "script")
+    source = (folder / "train.py").read_text()
+    compiled, count = re.subn(r"(?m)^( *)(model = .*)$", r"\1\2\n\1model.compile()", source, count=1)
+    assert count == 1
+    (folder / "train.py").write_text(compiled)
+
+    script = replace(project, folder=folder, release=Release(project.release.cluster, NAMESPACE, "compiled"))
+    task = "script:train.py --site {index} --sites {count}"
+    done = script.flobc("ops", "build-image", ".", "--task", task, "--tag", f"{project.registry}-compiled", "--push")
+    assert done.returncode == 0, done.stderr
+    counts = "trainers.replicas=1,validators.replicas=1,explorer.enabled=false,rounds=2"
+    script.release.install(tmp_path, script.read_values(), "--set", counts)
+    script.release.wait_until("block 2", lambda: script.release.read_height() >= 2)
+    assert len(script.release.list_trainers(2)) == 1
+    (pod,) = script.release.list_ready("trainer")
+    assert script.release.kubectl("exec", pod, "--container", "trainer", "--", "find", "/tmp", "-name", "*.so")
 
 
 def test_a_script_trains_under_torchrun_from_its_image(project: Project, tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from flobc.adapters.filesystem.object_store import FolderStore
 from flobc.chain.archive import open_object_store
 from flobc.errors import FlobcError, TransientError, UsageError
 from flobc.ports.object_store import ObjectStore
-from tests.support.s3_server import bucket, s3_address
+from tests.support.s3_server import bucket, s3_address, serving_unreliably
 
 __all__ = ["bucket", "s3_address"]
 
@@ -85,9 +85,17 @@ def test_invalid_a_missing_bucket_is_named(bucket: str) -> None:
 
 def test_an_unreachable_store_may_come_back(bucket: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:9")
-    monkeypatch.setenv("AWS_MAX_ATTEMPTS", "1")
+    monkeypatch.setattr(s3, "ATTEMPTS", 1)
     with pytest.raises(TransientError, match="No S3 store answers"):
         open_object_store(bucket).list_names()
+
+
+def test_a_store_that_keeps_failing_is_not_blamed_on_the_credentials(bucket, s3_address, monkeypatch) -> None:
+    monkeypatch.setattr(s3, "ATTEMPTS", 1)
+    with serving_unreliably(s3_address, failures=1) as (address, _):
+        monkeypatch.setenv("AWS_ENDPOINT_URL", address)
+        with pytest.raises(TransientError, match=r"SlowDown.*try again later"):
+            open_object_store(bucket).list_names()
 
 
 def test_a_file_cannot_be_an_object_store(tmp_path: Path) -> None:

@@ -27,7 +27,8 @@ from tests.support.certificates import build_authority, build_tls
 from tests.support.faults import FaultySystem, faulty_system
 from tests.support.garbage import build_flood, inject
 from tests.support.moody_task import MOODS, in_mood, task
-from tests.support.prometheus import Prometheus, find_prometheus, running_prometheus, write_accelerated_rules
+from tests.support.programs import find_program
+from tests.support.prometheus import Prometheus, running_prometheus, write_accelerated_rules
 
 PATIENCE_S = 600.0
 """Some alerts need the trend of several minutes."""
@@ -85,7 +86,7 @@ class Stage:
 
 @pytest.fixture(scope="module")
 def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
-    find_prometheus()
+    find_program("prometheus")
     folder = tmp_path_factory.mktemp("alerts")
     moods = folder / "moods"
     moods.mkdir()

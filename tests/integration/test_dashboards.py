@@ -29,7 +29,8 @@ from flobc.protocol.messages import UpdateHeader, sign
 from tests.support.certificates import build_authority, build_tls
 from tests.support.chart import CHART
 from tests.support.dashboards import DASHBOARDS, load_panels
-from tests.support.prometheus import Prometheus, find_prometheus, running_prometheus, write_accelerated_rules
+from tests.support.programs import find_program
+from tests.support.prometheus import Prometheus, running_prometheus, write_accelerated_rules
 from tests.support.system import PATIENCE_S, WholeSystem, whole_system
 from tests.support.topics import append_all
 
@@ -60,7 +61,7 @@ RULES = sorted((CHART / "files" / "rules").glob("*.yaml"))
 
 @pytest.fixture(scope="module")
 def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
-    find_prometheus()
+    find_program("prometheus")
     tls = build_tls(build_authority(tmp_path_factory.mktemp("tls") / "authority"), "explorer")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("FLOBC_WEB_CERTIFICATE", str(tls.certificate))  # one panel shows when certificates expire

@@ -21,6 +21,7 @@ ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "charts" / "flobc"
 EXAMPLES = {path.name.removesuffix("-values.yaml"): path for path in sorted((CHART / "ci").glob("*-values.yaml"))} | {
     "kind": ROOT / "k8s" / "values-kind.yaml",
+    "minikube": ROOT / "k8s" / "values-minikube.yaml",
     "production": CHART / "values-production.yaml",
 }
 """Values files that are tried: those beside the chart, and those of ``k8s/``."""

@@ -51,6 +51,7 @@ class KubeApi:
     claims: Objects = field(default_factory=dict)
     calls: list[str] = field(default_factory=list)
     summary: dict[str, Any] = field(default_factory=dict)
+    node_metrics: bytes = b""
     refusals: dict[str, int] = field(default_factory=dict)
     patches: list[tuple[str, int]] = field(default_factory=list)
     ports: dict[tuple[str, int], tuple[str, int]] = field(default_factory=dict)
@@ -157,6 +158,8 @@ class KubeApi:
             return 200, {"metadata": {"name": NODE}, "status": {"capacity": {"cpu": "4"}}}
         if path == f"/api/v1/nodes/{NODE}/proxy/stats/summary":
             return 200, self.summary
+        if path == f"/api/v1/nodes/{NODE}/proxy/metrics/cadvisor":
+            return 200, self.node_metrics
 
         kind, _, name = path.removeprefix(f"{CORE}/").partition("/")
         stored = {"configmaps": self.config_maps, "secrets": self.secrets, "persistentvolumeclaims": self.claims}
@@ -241,7 +244,7 @@ def serving_api() -> Iterator[KubeApi]:
 
         def _reply(self, status: int, body: Any) -> None:
             api.calls.append(self.command)
-            data = json.dumps(body).encode()
+            data = body if isinstance(body, bytes) else json.dumps(body).encode()
             self.send_response(status)
             self.send_header("Content-Type", "application/json")
             self.send_header("Content-Length", str(len(data)))

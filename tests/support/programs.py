@@ -13,6 +13,7 @@ import pytest
 
 from flobc.adapters.detached_processes import DetachedProcess, ask, is_port_open
 from flobc.ops.local.kafka import fetch_jars, read_java_version, start_kafka
+from tests.support.cluster.binaries import get_prometheus_folder
 
 DEBIAN_PACKAGES = {
     "Fashion-MNIST": "dataset-fashion-mnist",
@@ -23,6 +24,8 @@ DEBIAN_PACKAGES = {
     "haproxy": "haproxy",
     "javac": "openjdk-25-jdk-headless",
     "openssl": "openssl",
+    "prometheus": "prometheus",
+    "promtool": "prometheus",
     "redis-server": "redis-server",
     "tinyproxy": "tinyproxy-bin",
 }
@@ -37,7 +40,8 @@ _ARCHIVE_S = 120
 
 def find_program(name: str) -> str:
     """Return the path of a program or of its substitute. Skip the test if neither is installed."""
-    path = f"{os.environ.get('PATH', '')}{os.pathsep}/usr/sbin"
+    # After `make cluster-tools`, tests get the Prometheus that the chart ships.
+    path = os.pathsep.join((str(get_prometheus_folder()), os.environ.get("PATH", ""), "/usr/sbin"))
     for candidate in (name, *SUBSTITUTES.get(name, ())):
         if program := shutil.which(candidate, path=path):
             return program

@@ -1,9 +1,7 @@
 """Prometheus's own programs, and its server over the metrics of services that run."""
 
-import functools
 import json
 import re
-import shutil
 import subprocess
 import time
 import urllib.parse
@@ -17,9 +15,10 @@ from typing import Any
 import pytest
 import yaml
 
-from flobc.adapters.detached_processes import DetachedProcess, ask, is_port_open
+from flobc.adapters.detached_processes import DetachedProcess, is_port_open
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.ops.local.free_ports import find_free_port
+from tests.support.programs import find_program
 
 HOST = "127.0.0.1"
 START_S = 60.0
@@ -35,18 +34,9 @@ RESTARTS_RANGE = "[30m]"
 SECONDS = {"s": 1, "m": 60, "h": 3600}
 
 
-@functools.cache
-def find_prometheus(name: str = "prometheus") -> str:
-    """Return the path of the server or of promtool. Skip the test without version 3, which the chart ships."""
-    program = shutil.which(name)
-    if program is None or "version 3." not in ask(program, "--version"):
-        pytest.skip("Prometheus 3 is not installed (with Go: sudo bash .ci/install)")
-    return program
-
-
 def run_promtool(*arguments: str) -> str:
     """Return the output of promtool, which must succeed."""
-    done = subprocess.run([find_prometheus("promtool"), *arguments], capture_output=True, text=True, check=False)
+    done = subprocess.run([find_program("promtool"), *arguments], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
@@ -144,7 +134,7 @@ def running_prometheus(
     directory: Path, targets: Mapping[str, Sequence[str]], labels: Mapping[str, str], rules: Sequence[Path]
 ) -> Iterator[Prometheus]:
     """A server that reads each job's targets; ``labels`` are on every series."""
-    program, port = find_prometheus(), find_free_port(HOST)
+    program, port = find_program("prometheus"), find_free_port(HOST)
     jobs = [
         {"job_name": job, "file_sd_configs": [{"files": [f"{directory}/{job}.json"], "refresh_interval": "5s"}]}
         for job in targets

@@ -26,6 +26,7 @@ from grafana_foundation_sdk.models.dashboard import (
     VariableRefresh,
     VariableSort,
 )
+from grafana_foundation_sdk.models.prometheus import PromQueryFormat
 
 from flobc.adapters.prometheus.metric_definitions import PHASE_RENEWAL_S
 from tools.dashboards.layout import CHAIN, Dashboard, Limit, Panel, pick
@@ -139,6 +140,8 @@ def _build_panel(panel: Panel, lines_height: int) -> PanelBuilder:
 
     for letter, query in zip("ABCDEFGH", panel.queries, strict=False):
         target = prometheus.Dataquery().expr(query.expr).legend_format(query.legend).ref_id(letter).datasource(SOURCE)
+        if panel.kind == "name":
+            target = target.format(PromQueryFormat.TABLE)  # each label becomes a field
         built = built.with_target(target.instant() if panel.kind in INSTANT else target.range())
     return built.thresholds(_build_thresholds(panel.limit))
 
@@ -154,7 +157,12 @@ def _build_thresholds(limit: Limit | None) -> dashboard.ThresholdsConfig:
 
 
 def _build_number(panel: Panel) -> stat.Panel:
-    text = BigValueTextMode.NAME if panel.kind == "name" else BigValueTextMode.VALUE
+    reduction = common.ReduceDataOptions().calcs(["lastNotNull"]).values(False)
+    if panel.kind == "name":
+        # The label is shown as a value, because the text mode "name" stays blank where the text for no data belongs.
+        reduction = reduction.fields(f"/^{panel.queries[0].legend.strip('{}')}$/")
+
+    text = BigValueTextMode.VALUE
     if panel.kind == "number" and "{{" in panel.queries[0].legend:  # a label says what the number is
         text = BigValueTextMode.VALUE_AND_NAME
 
@@ -163,7 +171,7 @@ def _build_number(panel: Panel) -> stat.Panel:
         .height(NUMBER_HEIGHT)
         .text_mode(text)
         .graph_mode(BigValueGraphMode.NONE if panel.kind in INSTANT else BigValueGraphMode.AREA)
-        .reduce_options(common.ReduceDataOptions().calcs(["lastNotNull"]).values(False))
+        .reduce_options(reduction)
     )
 
     if panel.kind == "flag":

@@ -17,6 +17,8 @@ validators:
   storage: 20Gi
   runtimeClassName: nvidia
   resources: *gpu
+  # For Argo CD and kubectl. NVIDIA's GPU operator sets this label; GKE has cloud.google.com/gke-accelerator.
+  nodeSelector: {nvidia.com/gpu.present: "true"}
   tolerations: *gpus
 # Updates and models of 11 million parameters take 22 and 45 MB.
 kafka:

@@ -18,6 +18,31 @@
 {{- toYaml $resources -}}
 {{- end -}}
 
+{{/* The resources of the Job that binds the first validator's volume, as YAML. It asks for all that the validator does, so
+     that the volume lands where its owner can run. Not so for tools that only render: they repeat this Job while the
+     validator holds the GPU. */}}
+{{- define "flobc.firstModelResources" -}}
+{{- $resources := include "flobc.genesisResources" . | fromYaml -}}
+{{- if not (include "flobc.isRenderOnly" .) -}}
+{{- range $kind, $amounts := pick .Values.validators.resources "requests" "limits" -}}
+{{- range $name, $amount := $amounts -}}
+{{- $own := dig $kind $name 0 $resources -}}
+{{- if gt (include "flobc.amount" $amount | float64) (include "flobc.amount" $own | float64) -}}
+{{- $_ := mergeOverwrite $resources (dict $kind (dict $name $amount)) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- /* A request must not exceed its limit. */ -}}
+{{- range $name, $limit := $resources.limits -}}
+{{- $request := dig "requests" $name 0 $resources -}}
+{{- if gt (include "flobc.amount" $request | float64) (include "flobc.amount" $limit | float64) -}}
+{{- $_ := set $resources.limits $name $request -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- toYaml $resources -}}
+{{- end -}}
+
 {{/* The mebibytes that each role needs to start, with the smallest model, as JSON. */}}
 {{- define "flobc.startMemoryMi" -}}
 {{- $values := .Values -}}

@@ -48,6 +48,10 @@ flobc-{{ .role }}:{{ $image.tag | default .root.Chart.AppVersion }}
 {{- if has .role (list "genesis" "reconfiguration") -}}
 {{- /* They run the validators' image, and one of them binds the first validator's volume to its node or zone. */ -}}
 {{- $options = pick $values.validators "nodeSelector" "tolerations" "priorityClassName" "runtimeClassName" -}}
+{{- if and (include "flobc.gpus" $values.validators.resources) (not (include "flobc.gpus" (.resources | default dict))) -}}
+{{- /* The runtime for GPUs exists only on their machines, and nothing leads a Job there that asks for none. */ -}}
+{{- $options = omit $options "runtimeClassName" -}}
+{{- end -}}
 {{- $options = merge $options (dict "affinity" (pick $values.validators.affinity "nodeAffinity")) $values.jobs -}}
 {{- else if has .role (list "check" "scale" "secrets" "test") -}}
 {{- $options = $values.jobs -}}

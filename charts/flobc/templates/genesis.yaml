@@ -66,6 +66,7 @@
 {{- range $job := $jobs }}
 {{- $data := $job.data }}
 {{- $publishes := eq $job.command "publish-genesis" }}
+{{- $resources := include (ternary "flobc.firstModelResources" "flobc.genesisResources" $publishes) $ | fromYaml }}
 {{- with $ }}
 ---
 apiVersion: batch/v1
@@ -78,7 +79,7 @@ spec:
   {{- include "flobc.job" . | nindent 2 }}
   podFailurePolicy: {{- include "flobc.refusal" "genesis" | nindent 4 }}
   template:
-    {{- include "flobc.pod" (merge (dict "token" true "sidecar" "none") $job.pod $ids) | nindent 4 }}
+    {{- include "flobc.pod" (merge (dict "token" true "sidecar" "none" "resources" $resources) $job.pod $ids) | nindent 4 }}
       restartPolicy: Never
       containers:
         - name: genesis
@@ -121,7 +122,7 @@ spec:
             - {name: FLOBC_DATA_DIR, value: /data-sets}
             {{- end }}
           securityContext: {{- toYaml $.Values.containerSecurityContext | nindent 12 }}
-          resources: {{- include "flobc.genesisResources" . | nindent 12 }}
+          resources: {{- toYaml $resources | nindent 12 }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
             {{- if $publishes }}

@@ -16,6 +16,8 @@ data:
         type: prometheus
         url: http://{{ include "flobc.name" . }}-prometheus.{{ .Release.Namespace }}.svc:9090
         isDefault: true
+        # Grafana would assume 15s, and blur each rate over a minute.
+        jsonData: {timeInterval: {{ include "flobc.scrapeInterval" . }}}
   boards.yaml: |
     apiVersion: 1
     providers:
@@ -54,6 +56,7 @@ spec:
             - {name: GF_SECURITY_DISABLE_INITIAL_ADMIN_CREATION, value: "true"}
             - {name: GF_ANALYTICS_REPORTING_ENABLED, value: "false"}
             - {name: GF_ANALYTICS_CHECK_FOR_UPDATES, value: "false"}
+            # An update would stop the plug-in for Prometheus, and then fail on the read-only file system.
             - {name: GF_PLUGINS_PREINSTALL_DISABLED, value: "true"}
             - {name: GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH, value: /boards/flobc-overview.json}
             - {name: GF_LOG_MODE, value: console}

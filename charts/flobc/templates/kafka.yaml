@@ -9,7 +9,8 @@
 {{- range until $replicas }}{{ $voters = append $voters (printf "%d@%s-%d.%s:9093" (add1 .) $name . $domain) }}{{ end -}}
 {{- /* Kafka's cluster id, 22 characters of base64. It must stay the same for the life of a release. */ -}}
 {{- $cluster := printf "%sA" (printf "%s/%s" .Release.Namespace .Release.Name | sha256sum | trunc 21) -}}
-{{- $checksum := list $cluster .Values.kafka.bundled.heap (include "flobc.name" .) | join "/" | sha256sum -}}
+{{- $shared := .Files.Get "files/kafka.properties" -}}
+{{- $checksum := list $cluster $shared .Values.kafka.bundled.heap (include "flobc.name" .) | join "/" | sha256sum -}}
 {{- $apart := dict -}}
 {{- if $isReplicated -}}
 {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "flobc.selector" $ids | fromYaml)) -}}
@@ -22,7 +23,7 @@ metadata:
   labels: {{- include "flobc.labels" $ids | nindent 4 }}
 data:
   server.properties: |
-    process.roles=broker,controller
+    {{- $shared | trim | nindent 4 }}
     {{- if $isReplicated }}
     controller.quorum.voters={{ join "," $voters }}
     listeners=PLAINTEXT://:9092,CONTROLLER://:9093
@@ -30,13 +31,8 @@ data:
     controller.quorum.bootstrap.servers=localhost:9093
     listeners=PLAINTEXT://:9092,CONTROLLER://localhost:9093
     {{- end }}
-    controller.listener.names=CONTROLLER
     # Both listeners demand the password. They keep their names, which the metadata log has stored.
     listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:SASL_PLAINTEXT
-    inter.broker.listener.name=PLAINTEXT
-    sasl.enabled.mechanisms=PLAIN
-    sasl.mechanism.inter.broker.protocol=PLAIN
-    sasl.mechanism.controller.protocol=PLAIN
     log.dirs=/kafka/data
     default.replication.factor={{ $replicas }}
     min.insync.replicas={{ $inSync }}
@@ -45,11 +41,6 @@ data:
     transaction.state.log.min.isr={{ $inSync }}
     share.coordinator.state.topic.replication.factor={{ $replicas }}
     share.coordinator.state.topic.min.isr={{ $inSync }}
-    group.initial.rebalance.delay.ms=0
-    socket.send.buffer.bytes=-1
-    socket.receive.buffer.bytes=-1
-    auto.create.topics.enable=false
-    log.retention.check.interval.ms=60000
   log4j2.properties: |
     rootLogger.level = INFO
     rootLogger.appenderRef.console.ref = console

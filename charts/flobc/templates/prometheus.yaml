@@ -1,9 +1,11 @@
+{{- define "flobc.scrapeInterval" -}}5s{{- end -}}
+
 {{- if .Values.monitoring.bundled.enabled -}}
 {{- $name := printf "%s-prometheus" (include "flobc.name" .) -}}
 {{- $ids := dict "root" . "role" "prometheus" -}}
 {{- $own := .Values.monitoring.bundled.prometheus -}}
-{{- /* Prometheus reads its rules only when it starts. */ -}}
-{{- $checksum := (.Files.Glob "files/rules/*.yaml").AsConfig | sha256sum -}}
+{{- /* Prometheus reads its rules and settings only when it starts. */ -}}
+{{- $checksum := list (.Files.Glob "files/rules/*.yaml").AsConfig $own.retention | join "/" | sha256sum -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -12,7 +14,8 @@ metadata:
 data:
   # Pods are found through the Kubernetes API. DNS has no names for the pods of Deployments, and loses pods that are not ready.
   prometheus.yml: |
-    global: {scrape_interval: 5s, evaluation_interval: 15s}
+    global: {scrape_interval: {{ include "flobc.scrapeInterval" . }}, evaluation_interval: 15s}
+    storage: {tsdb: {retention: {time: {{ $own.retention | quote }}}}}
     rule_files: [/etc/prometheus/*.rules.yaml]
     scrape_configs:
       - job_name: pods
@@ -62,7 +65,6 @@ spec:
           args:
             - --config.file=/etc/prometheus/prometheus.yml
             - --storage.tsdb.path=/prometheus
-            - --storage.tsdb.retention.time={{ $own.retention }}
           ports:
             - {name: http, containerPort: 9090}
           startupProbe:

@@ -34,6 +34,7 @@ metadata:
   annotations: {{- include "flobc.roleHook" (merge (dict "weight" -5) $ids) | nindent 4 }}
 spec:
   {{- include "flobc.job" . | nindent 2 }}
+  podFailurePolicy: {{- include "flobc.refusal" "scale" | nindent 4 }}
   template:
     {{- include "flobc.pod" (merge (dict "token" true "sidecar" "none") $ids) | nindent 4 }}
       restartPolicy: Never

@@ -11,6 +11,8 @@ from datetime import datetime
 from subprocess import PIPE
 from typing import Any
 
+from prometheus_client.parser import text_string_to_metric_families
+
 from flobc.adapters.kubernetes.client import COMPONENT, GROUP, INSTANCE, PARTY, TIMEOUT_S, Cluster, translating_errors
 from flobc.errors import TransientError, UsageError
 from flobc.ports.scaler import ScaledRole, Usage
@@ -232,6 +234,7 @@ class PodMeter:
         self._cluster = cluster
         self._namespace = namespace
         self._release = release
+        self._cores: dict[str, float] = {}
 
     def read(self) -> Usage:
         """Return the CPU seconds that pods and nodes have used so far.
@@ -243,7 +246,7 @@ class PodMeter:
 
         cpu_s_by_role: dict[str, float] = defaultdict(float)
         machine_s: dict[str, float] = {}
-        cores: dict[str, int] = {}
+        cores: dict[str, float] = {}
         update_times_s = []
 
         for node in sorted(nodes):
@@ -287,10 +290,23 @@ class PodMeter:
             raise TransientError(f"The kubelet of {node} returned an invalid usage summary.", delay_s=1.0) from error
         return dict(summary)
 
-    def _read_cores(self, node: str) -> int:
-        with translating_errors(f"look at node {node}"):
-            node_object = self._cluster.core.read_node(node, _request_timeout=TIMEOUT_S)
-        return int(node_object.status.capacity["cpu"])
+    def _read_cores(self, node: str) -> float:
+        """Return the processors that a node may use. One in a container, as minikube's, states those of its host."""
+        if node not in self._cores:
+            with translating_errors(f"look at node {node}"):
+                capacity = int(self._cluster.core.read_node(node, _request_timeout=TIMEOUT_S).status.capacity["cpu"])
+                metrics = self._cluster.core.connect_get_node_proxy_with_path(
+                    node, "metrics/cadvisor", _preload_content=False, _request_timeout=TIMEOUT_S
+                ).data
+            limit = {
+                sample.name: sample.value
+                for family in text_string_to_metric_families(metrics.decode())
+                for sample in family.samples
+                if sample.labels.get("id") == "/"  # the cgroup of the whole node
+            }
+            quota = limit.get("container_spec_cpu_quota")
+            self._cores[node] = min(capacity, quota / limit["container_spec_cpu_period"]) if quota else capacity
+        return self._cores[node]
 
 
 def _get_seconds(part: dict[str, Any]) -> float:

@@ -9,6 +9,7 @@ from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.chain.block_checks import read_certified_state
 from flobc.errors import DataError
 from flobc.ops.load_test.backstop import has_backstop, suspending_backstop
+from flobc.ops.load_test.conclusion import find_limit
 from flobc.ops.load_test.measurement import Measurement, MeasurementFile, open_step_runner
 from flobc.ops.load_test.plan import LoadPlan, LoadStep
 from flobc.ops.load_test.report import LoadResults, compute_results, write_report
@@ -115,12 +116,19 @@ def _measure(
 
         timetable.begin(Activity.CONNECT)
         runner = stack.enter_context(open_step_runner(system, state.genesis, plan, timetable, say))
+        is_machine_full = False
         try:
             for number, (repeat, step) in enumerate(missing_repeats, 1):
                 say(f"Measurement {number} of {len(missing_repeats)}: {step.name}, repeat {repeat} of {plan.repeats}")
                 measurement = runner.measure(step, repeat, drain=number == len(missing_repeats))
                 file.append(measurement)
                 say(describe_measurement(measurement))
+                if not is_machine_full and find_limit([measurement], plan.max_machine_share) == "machine":
+                    is_machine_full = True
+                    say(
+                        f"The machine is full at {step.name}, so this and larger steps measure the machine, not a "
+                        "role. To compare roles, stop with Ctrl-C, and give it more cores or the plan fewer nodes."
+                    )
         except BaseException:
             timetable.expect(())  # the estimate would count the measurements that no longer take place
             raise

@@ -147,13 +147,12 @@ _START_TIMEOUT_S = 90
 _FORMAT_TIMEOUT_S = 60
 _PORT_TIMEOUT_S = 5
 _MIN_FREE_BYTES = 1 << 20
+SHARED_PROPERTIES = Path(__file__).with_name("kafka.properties")
 _PROPERTIES = """\
-process.roles=broker,controller
 node.id=1
 controller.quorum.bootstrap.servers={host}:{controller_port}
 listeners=PLAINTEXT://{listen_host}:{port},CONTROLLER://{host}:{controller_port}
 advertised.listeners=PLAINTEXT://{host}:{port},CONTROLLER://{host}:{controller_port}
-controller.listener.names=CONTROLLER
 listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT
 log.dirs={data}
 offsets.topic.replication.factor=1
@@ -161,23 +160,11 @@ transaction.state.log.replication.factor=1
 transaction.state.log.min.isr=1
 share.coordinator.state.topic.replication.factor=1
 share.coordinator.state.topic.min.isr=1
-group.initial.rebalance.delay.ms=0
-socket.send.buffer.bytes=-1
-socket.receive.buffer.bytes=-1
-auto.create.topics.enable=false
-log.retention.check.interval.ms=10000
-# By default, an idle controller writes two empty records a second, and the log cleaner allocates 128 MiB.
-metadata.max.idle.interval.ms=0
-log.cleaner.dedupe.buffer.size=4194304
 """
-# PLAIN, because SCRAM's users are records of the metadata log, and an existing log would have none.
-# The listeners keep their names, which that log has stored. The controller needs the password too: it deletes topics.
+# The listeners keep their names, which the metadata log has stored. The controller needs the password too: it deletes
+# topics.
 _LOGIN_PROPERTIES = """\
 listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:SASL_PLAINTEXT
-inter.broker.listener.name=PLAINTEXT
-sasl.enabled.mechanisms=PLAIN
-sasl.mechanism.inter.broker.protocol=PLAIN
-sasl.mechanism.controller.protocol=PLAIN
 listener.name.plaintext.plain.sasl.jaas.config={login}
 listener.name.controller.plain.sasl.jaas.config={login}
 """
@@ -202,7 +189,7 @@ def start_kafka(
     Args:
         directory: The directory for the broker's data. A directory that was used before keeps its topics.
         port: The broker's port. The default is the last port that was used with this directory, or else a free one.
-        more: Broker properties that override ``_PROPERTIES``. They may use the same placeholders.
+        more: Broker properties that override all others. They may use the placeholders of ``_PROPERTIES``.
         format_options: Arguments for Kafka's storage tool, which prepares a new directory.
         has_password: Whether clients need the password in the directory, which is generated if there is none. A
             directory that has one always demands it.
@@ -224,7 +211,7 @@ def start_kafka(
     require_free_port("Kafka", _HOST, port, _PORT_TIMEOUT_S if port == old_port else 0)
     runner = find_runner(directory, port)
 
-    template = _PROPERTIES
+    template = SHARED_PROPERTIES.read_text(encoding="utf-8") + _PROPERTIES
     if has_password or (directory / PASSWORD).exists():
         login = _LOGIN.format(user=BUNDLED_USER, password=ensure_password(directory))
         template += _LOGIN_PROPERTIES.format(login=login)

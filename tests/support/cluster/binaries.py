@@ -1,6 +1,6 @@
-"""The programs of a one-node Kubernetes and Helm, installed from conda-forge once and kept outside the checkout.
+"""The programs of a one-node Kubernetes, Helm and Prometheus, installed once and kept outside the checkout.
 
-Usage: python -m tests.support.cluster.binaries        (prints the folder; requires micromamba)
+Usage: python -m tests.support.cluster.binaries        (prints the folder; requires micromamba and Go)
 """
 
 import fcntl
@@ -11,12 +11,15 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.support.images import IMAGES
+
 CACHE_VARIABLE = "FLOBC_CACHE"
 """Names the folder that holds what is made once and used by many checkouts; else it is ~/.cache/flobc."""
 
 KUBERNETES_VERSION = "1.34.3"
 KUBERNETES_PROGRAMS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy")
 HELM_VERSIONS = {"helm3": "3.19.0", "helm4": "4.2.0"}
+PROMETHEUS_VERSION = IMAGES["prometheus"].image.partition(":v")[2]
 
 
 @dataclass(frozen=True)
@@ -58,6 +61,25 @@ def install_binaries() -> Binaries:
     return binaries
 
 
+def get_prometheus_folder() -> Path:
+    return get_cache() / f"prometheus-{PROMETHEUS_VERSION}"
+
+
+def install_prometheus() -> Path:
+    """Return the folder with the chart's version of Prometheus and promtool. Debian and conda-forge have only 2."""
+    folder = get_prometheus_folder()
+    if not (folder / "promtool").exists():
+        print(f"compiling Prometheus {PROMETHEUS_VERSION}: 12 minutes of CPU time", file=sys.stderr, flush=True)
+        module_version = "v0." + PROMETHEUS_VERSION.replace(".", "", 1)  # Go calls the release 3.17.1 v0.317.1
+        packages = [
+            f"github.com/prometheus/prometheus/cmd/{name}@{module_version}" for name in ("prometheus", "promtool")
+        ]
+        flags = f"-s -w -X github.com/prometheus/common/version.Version={PROMETHEUS_VERSION}"
+        command = ["go", "install", "-tags", "remove_all_sd,enable_kubernetes_sd", "-ldflags", flags, *packages]
+        subprocess.run(command, env=os.environ | {"GOBIN": str(folder), "CGO_ENABLED": "0"}, check=True)
+    return folder
+
+
 def install_package(name: str, version: str, build: str = "*") -> Path:
     """Return the prefix of a conda-forge package with its dependencies. Two callers at once install it once."""
     prefix = get_cache() / "conda" / f"{name}-{version}"
@@ -76,4 +98,7 @@ def install_package(name: str, version: str, build: str = "*") -> Path:
 if __name__ == "__main__":
     if shutil.which("micromamba") is None:
         sys.exit("There is no micromamba on the PATH; install it to get Kubernetes and Helm from conda-forge.")
+    if shutil.which("go") is None:
+        sys.exit("There is no go on the PATH; install it to compile Prometheus.")
+    install_prometheus()
     print(install_binaries().folder)

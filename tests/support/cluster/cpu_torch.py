@@ -19,7 +19,7 @@ from tests.support.cluster.binaries import get_cache, install_package
 
 # A fixed port, because the address is part of the key under which Docker caches the layer.
 _ADDRESS = ("127.0.0.1", 15002)
-_VERSION = "2.14.1"
+_VERSION = "2.10.0"
 _BUILD = "cpu_generic_py314*"
 _TAG = "cp314-cp314-linux_x86_64"
 
@@ -45,7 +45,7 @@ def _pack_wheel(prefix: Path, version: str, wheel: Path) -> None:
     files = {
         str(path.relative_to(packages)): path
         for name in ("torch", "torchgen", "functorch")
-        for path in (packages / name).rglob("*")
+        for path in (packages / name).rglob("*", recurse_symlinks=True)  # links lead to the headers
         if path.is_file() and "__pycache__" not in path.parts
     }
     # torch's libraries look for their dependencies in their own folder

@@ -22,7 +22,7 @@ import grpc
 
 from flobc.adapters.detached_processes import DetachedProcess
 from tests.support.cluster.binaries import KUBERNETES_PROGRAMS, Binaries, find_binaries
-from tests.support.cluster.node_files import ADDRESS, NAME, PAUSE_IMAGE, PODS, SERVICES, write_files
+from tests.support.cluster.node_files import ADDRESS, API_PORT, NAME, PAUSE_IMAGE, PODS, SERVICES, write_files
 from tests.support.cluster.policies import CHAINS, JUMPS, apply_table, build_table
 
 STATE = Path("/var/tmp/flobc-kubernetes")
@@ -177,7 +177,7 @@ class Node:
             f"--etcd-servers={_ETCD}",
             f"--bind-address={ADDRESS}",
             f"--advertise-address={ADDRESS}",
-            "--secure-port=6443",
+            f"--secure-port={API_PORT}",
             f"--tls-cert-file={pki}/apiserver.crt",
             f"--tls-private-key-file={pki}/apiserver.key",
             f"--client-ca-file={pki}/ca.crt",
@@ -216,7 +216,7 @@ class Node:
 
     def _answers(self) -> bool:
         request = urllib.request.Request(
-            f"https://{ADDRESS}:6443/readyz", headers={"Authorization": "Bearer admin-token"}
+            f"https://{ADDRESS}:{API_PORT}/readyz", headers={"Authorization": "Bearer admin-token"}
         )
         tls = ssl.create_default_context(cafile=str(self.root / "pki" / "ca.crt"))
         try:

@@ -12,6 +12,8 @@ ADDRESS = "10.200.0.1"
 PODS = "10.244.0.0/24"
 SERVICES = "10.96.0.0/16"
 FIRST_SERVICE = "10.96.0.1"
+API_PORT = 8443
+"""That of minikube. kind has the usual 6443."""
 NAME = "node1"
 PAUSE_IMAGE = "localhost/flobc-test/pause:1"
 USERS = {
@@ -63,7 +65,7 @@ def _openssl(folder: Path, *arguments: str) -> None:
 
 
 def _build_kubeconfig(root: Path, user: str) -> dict[str, object]:
-    cluster = {"server": f"https://{ADDRESS}:6443", "certificate-authority": str(root / "pki" / "ca.crt")}
+    cluster = {"server": f"https://{ADDRESS}:{API_PORT}", "certificate-authority": str(root / "pki" / "ca.crt")}
     return {
         "apiVersion": "v1",
         "kind": "Config",

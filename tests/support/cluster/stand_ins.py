@@ -11,9 +11,8 @@ import tarfile
 from pathlib import Path
 
 from flobc.ops.local.kafka import fetch_jars
-from tests.support.cluster.binaries import get_cache, install_package
+from tests.support.cluster.binaries import get_cache, install_package, install_prometheus
 from tests.support.images import IMAGES, Image
-from tests.support.prometheus import find_prometheus
 
 RECIPES = Path(__file__).with_name("images")
 DEBIAN = "localhost/flobc-test/debian:trixie"
@@ -51,8 +50,7 @@ def prepare_stand_in(name: str) -> Path:
         shutil.copytree(prefix / "lib" / "python3.14", folder / "library", ignore=unwanted)
         shutil.copytree(prefix / "include" / "python3.14", folder / "headers")
     if name == "prometheus":
-        for program in ("prometheus", "promtool"):
-            shutil.copy(find_prometheus(program), folder)
+        shutil.copytree(install_prometheus(), folder, dirs_exist_ok=True)
     if name == "kafka":
         shutil.copytree(fetch_jars(), folder / "libs")
     software = (RECIPES / f"{name}.Dockerfile").read_text()

@@ -20,7 +20,7 @@ from flobc.cli.main import main
 from flobc.errors import UsageError, VerificationError
 from flobc.learning.task_api.task import Vector
 from flobc.protocol.blocks import Block
-from tests.support.s3_server import bucket, s3_address
+from tests.support.s3_server import bucket, s3_address, serving_unreliably
 from tests.support.small_chain import build_chain, get_validators
 from tests.unit.chain.test_pruned_chain import PrunedReader
 
@@ -231,6 +231,19 @@ def test_the_command_archives_and_verifies(
     assert main(["verify", "--full", "--json", store, str(root)]) == 0
     actual = json.loads(capsys.readouterr().out)
     assert (actual["height"], actual["blocks_checked"], len(actual["recomputed"])) == (ROUNDS, ROUNDS, ROUNDS)
+
+
+def test_an_archive_survives_five_failures_of_each_request_and_a_cut_download(
+    root, bucket, s3_address, monkeypatch, capsys
+) -> None:
+    monkeypatch.setattr("botocore.retries.standard.ExponentialBackoff.delay_amount", lambda *_: 0)
+    with serving_unreliably(s3_address, failures=5) as (address, faults):
+        monkeypatch.setenv("AWS_ENDPOINT_URL", address)
+        assert main(["chain", "archive", str(root), "--out", bucket, "--json"]) == 0
+        capsys.readouterr()
+        assert main(["verify", "--json", bucket]) == 0
+    assert json.loads(capsys.readouterr().out)["blocks_checked"] == ROUNDS
+    assert faults == {"GET": 5, "HEAD": 5, "POST": 5, "PUT": 5, "cut": 1}
 
 
 def test_the_command_fails_if_blocks_were_lost(

@@ -66,6 +66,7 @@ def test_every_panel_says_what_it_shows_and_of_whom(path: Path) -> None:
         assert len(panel["description"].split()) > 1, name
         assert panel["fieldConfig"]["defaults"]["unit"], name
         assert panel["fieldConfig"]["defaults"]["noValue"], name
+        assert panel["options"].get("textMode") != "name", name  # that mode never shows noValue
         assert panel["targets"], name
         for target in panel["targets"]:
             asked = target["expr"]

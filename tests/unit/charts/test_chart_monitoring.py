@@ -63,7 +63,7 @@ def test_the_bundled_prometheus_names_every_service_by_its_pod(tmp_path: Path) -
     (tmp_path / "pods.json").write_text(json.dumps(discover(items)))
     job["file_sd_configs"] = [{"files": [str(tmp_path / "pods.json")]}]
     path = tmp_path / "prometheus.yml"
-    path.write_text(yaml.safe_dump(config | {"rule_files": []}))
+    path.write_text(yaml.safe_dump({"scrape_configs": [job]}))
     text = run_promtool("check", "service-discovery", "--timeout=2s", str(path), job["job_name"])
 
     targets = [target["labels"] for target in json.loads(text) if target["labels"]]

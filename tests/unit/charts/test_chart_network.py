@@ -124,7 +124,7 @@ def test_the_archive_s_store_is_reached_at_its_port() -> None:
 
 def test_default_egress_leaves_the_release_only_for_dns_and_kubernetes() -> None:
     items = render_example("default")
-    assert list_outside(items, "genesis") == {53, 443, 6443}
+    assert list_outside(items, "genesis") == {53, 443, 6443, 8443, 16443}
     for role in ("trainer", "validator", "ledger", "explorer", "kafka", "test"):
         assert list_outside(items, role) == {53}
     assert list_outside(items, "redis") == set()

@@ -127,6 +127,15 @@ def test_a_role_adds_to_the_values_for_all_pods_and_jobs_with_a_model_follow_the
     assert get_pod(items, "r1-flobc-trainer")["tolerations"] == [TOLERATION]
 
 
+def test_no_job_beside_gpus_lands_where_it_or_the_owner_of_its_volume_cannot_run() -> None:
+    items = render_example("gpu")
+    validator = get_pod(items, "r1-flobc-validator")
+    assert get_pod(items, "r1-flobc-first-model")["nodeSelector"] == validator["nodeSelector"] != {}
+    for name, _, pod in list_pods(items):
+        has_gpu = "nvidia.com/gpu" in pod["containers"][0]["resources"]["limits"]
+        assert ("runtimeClassName" in pod) is has_gpu, name
+
+
 @both_charts
 def test_a_pod_that_ends_gets_no_sidecar_or_one_that_ends_with_it(chart: str) -> None:
     """Istio reads the label before the annotation. A pod outside the mesh could not reach a service that demands it."""

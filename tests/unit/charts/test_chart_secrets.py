@@ -5,6 +5,7 @@ import json
 import pytest
 
 from flobc.ops.k8s_jobs.__main__ import main as run_job
+from flobc.ops.local.free_ports import find_free_port
 from tests.support.chart import get_environment, get_pod, list_pods, render, render_example
 from tests.support.chart_scripts import Api, serve_api, store
 
@@ -18,6 +19,17 @@ def run_secrets_job(api: Api, monkeypatch: pytest.MonkeyPatch) -> int:
     monkeypatch.setenv("KUBERNETES_API", f"http://127.0.0.1:{api.server.server_port}")
     (container,) = pod["containers"]
     return run_job([container["command"][-1], *container["args"]])
+
+
+def test_invalid_a_job_that_cannot_reach_kubernetes_names_the_value_and_is_not_retried(monkeypatch, capsys) -> None:
+    monkeypatch.setattr("flobc.ops.k8s_jobs.connection.PATIENCE_S", 0)
+    monkeypatch.setenv("KUBERNETES_API", f"https://127.0.0.1:{find_free_port('127.0.0.1')}")
+    assert run_job(["set-scale"]) == 2
+    assert "set networkPolicy.kubernetesPorts" in capsys.readouterr().err
+
+    for item in render({"scaling": "external"}):
+        if item["kind"] == "Job":
+            assert item["spec"]["podFailurePolicy"]["rules"][0]["onExitCodes"]["values"] == [2]
 
 
 def test_each_role_mounts_only_the_secrets_that_it_needs() -> None:

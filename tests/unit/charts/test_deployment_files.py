@@ -126,6 +126,9 @@ case "$(basename "$0") $*" in
 "docker image inspect"*) test -e "$CALLS.built" ;;
 "docker build"*) touch "$CALLS.built" ;;
 "docker info --format"*) echo "${MEMORY:-8000000000}" ;;
+"kind version") echo "kind v${KIND:-0.34.0} go1.27.1 linux/amd64" ;;
+"minikube start"*) touch "$CALLS.minikube" ;;
+"kubectl get nodes --selector minikube.k8s.io/name"*) if test -e "$CALLS.minikube"; then echo node/flobc; fi ;;
 *"--until 1") exit "${BLOCKS:-0}" ;;
 esac
 """
@@ -133,7 +136,7 @@ esac
 
 def make(folder: Path, *targets: str, **variables: str) -> tuple[subprocess.CompletedProcess[str], list[str]]:
     """Run make with stand-ins for the programs that change clusters; returns what they were asked for as well."""
-    for name in ("docker", "kind", "kubectl", "helm", "skaffold"):
+    for name in ("docker", "kind", "minikube", "kubectl", "helm", "skaffold"):
         (folder / name).write_text(STAND_IN)
         (folder / name).chmod(0o755)
     calls = folder / "calls"
@@ -170,6 +173,22 @@ def test_one_command_leads_from_the_sources_to_a_running_chain(tmp_path: Path) -
 
     _, again = make(tmp_path, "kind-up")
     assert not any(call.startswith("docker build") for call in again), "images that are there are used"
+
+
+@pytest.mark.parametrize("program", ["kind", "minikube"])
+def test_each_kind_of_cluster_gets_the_images_and_its_own_values(program: str, tmp_path: Path) -> None:
+    done, calls = make(tmp_path, f"{program}-up", "up")
+    assert done.returncode == 0, done.stderr
+    (loaded,) = [call for call in calls if call.startswith(program) and " load " in call]
+    assert loaded.count(" flobc-") == 4
+    assert f"-f k8s/values-{program}.yaml" in next(call for call in calls if call.startswith("helm upgrade"))
+
+
+def test_invalid_a_kind_whose_network_stalls_is_refused_before_any_build(tmp_path: Path) -> None:
+    done, calls = make(tmp_path, "kind-up", KIND="0.32.0")
+    assert done.returncode != 0
+    assert "needs kind 0.33 or newer" in done.stderr
+    assert not any(call.startswith(("docker build", "kind create")) for call in calls)
 
 
 def test_an_engine_with_little_memory_is_reported(tmp_path: Path) -> None:

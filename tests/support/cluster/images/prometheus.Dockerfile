@@ -1,4 +1,4 @@
-# Prometheus as .ci/install has built it.
+# Prometheus from its Go module, without its web pages.
 FROM localhost/flobc-test/debian:trixie
 RUN apt-get update && \
     apt-get install -y --no-install-recommends busybox && \

@@ -284,6 +284,22 @@ def test_usage_is_what_the_kubelet_counts(api: KubeApi, cluster: Cluster) -> Non
     assert compute_machine_share(before, after) == pytest.approx(0.75)
 
 
+def test_a_node_in_a_container_has_only_the_processors_of_its_quota(api: KubeApi, cluster: Cluster) -> None:
+    api.add_pod("trainer", 0)
+    api.node_metrics = b"""# TYPE container_spec_cpu_period gauge
+container_spec_cpu_period{container="",id="/"} 100000
+container_spec_cpu_period{container="trainer",id="/kubepods/pod1/a"} 100000
+# TYPE container_spec_cpu_quota gauge
+container_spec_cpu_quota{container="",id="/"} 200000
+container_spec_cpu_quota{container="trainer",id="/kubepods/pod1/a"} 50000
+"""
+    meter = PodMeter(cluster, NAMESPACE, RELEASE)
+    set_usage(api, "2030-01-01T00:00:00Z", 100, 10)
+    before = meter.read()
+    set_usage(api, "2030-01-01T00:00:10Z", 119, 12.5)
+    assert compute_machine_share(before, meter.read()) == pytest.approx(0.95)
+
+
 def test_without_the_right_to_ask_kubelets_nothing_is_known(api: KubeApi, cluster: Cluster) -> None:
     api.add_pod("trainer", 0)
     api.refusals["proxy"] = 403

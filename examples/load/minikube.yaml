@@ -1,0 +1,9 @@
+# Few trainers beside two validators, which is what a default minikube has memory for.
+name: One to three trainers
+steps:
+  - {trainers: 1, validators: 2}
+  - {trainers: 2, validators: 2}
+  - {trainers: 3, validators: 2}
+repeats: 3
+warm_up: {seconds: 5}
+measure: {seconds: 20}

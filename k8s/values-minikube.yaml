@@ -1,0 +1,13 @@
+# What fits the smallest default of `minikube start`, which leaves a release 2,816 MiB and 1.2 CPUs. The chart's own
+# defaults have these sizes; `make up` adds Prometheus and Grafana.
+ratio: "2:2"
+ledgers:
+  keepBlocks: 5000
+# minikube tells Kubernetes the memory of the whole host, so the scheduler would admit pods for which there is no room, and
+# the kernel would then kill processes. This quota refuses such a pod instead. It leaves room for one Job of an upgrade.
+extraObjects:
+  - apiVersion: v1
+    kind: ResourceQuota
+    metadata: {name: flobc-minikube}
+    spec:
+      hard: {requests.memory: 3200Mi}
