@@ -212,7 +212,7 @@ kind-up: ## a Kubernetes cluster in Docker, with the images in it; builds missin
 minikube-up: ## the same with minikube, in its default size
 	$(call prepare_cluster)
 	@minikube start --profile $(CLUSTER)
-	@minikube image load --profile $(CLUSTER) $(IMAGES)
+	@sh k8s/prepare-minikube.sh $(CLUSTER) $(IMAGES)
 
 up: ## install or upgrade the chart in the cluster that kubectl speaks to, and wait for the first block
 	@kubectl apply -f k8s/namespace.yaml

@@ -18,7 +18,7 @@ jobs:
     # .ci/run installs Debian's packages as root, and the sandbox of sites creates namespaces.
     container: {image: "python:3.14-trixie", options: --privileged --init --shm-size 2g}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with: {fetch-depth: 0, persist-credentials: false}
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run

@@ -1,4 +1,4 @@
-# Installs FLoBC on kind with the real images, for each pull request that touches its deployment.
+# Installs FLoBC on kind and on minikube with the real images, for each pull request that touches its deployment.
 name: kind
 on:
   pull_request:
@@ -27,21 +27,39 @@ defaults:
 
 jobs:
   kind:
-    runs-on: ubuntu-latest # has Docker, kind and kubectl
+    runs-on: ubuntu-latest # has Docker and kubectl
     timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
-        helm: [v3.19.0, v4.2.0]
+        helm: [v3.22.2, v4.3.3]
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with: {persist-credentials: false}
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with: {python-version-file: .python-version}
-      - uses: azure/setup-helm@v4
+      - uses: azure/setup-helm@v5
         with: {version: "${{ matrix.helm }}"}
-      - name: Install skaffold
+      - name: Install kind and skaffold
         run: |
-          curl --fail --location --output skaffold https://storage.googleapis.com/skaffold/releases/v2.24.0/skaffold-linux-amd64
+          curl --fail --location --output kind https://kind.sigs.k8s.io/dl/v0.34.0/kind-linux-amd64
+          sudo install kind /usr/local/bin && rm kind
+          curl --fail --location --output skaffold https://storage.googleapis.com/skaffold/releases/v2.26.0/skaffold-linux-amd64
           sudo install skaffold /usr/local/bin && rm skaffold
       - run: make e2e-kind
+
+  minikube:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v7
+        with: {persist-credentials: false}
+      - uses: actions/setup-python@v7
+        with: {python-version-file: .python-version}
+      - uses: azure/setup-helm@v5
+        with: {version: v4.3.3}
+      - name: Install minikube
+        run: |
+          curl --fail --location --output minikube https://storage.googleapis.com/minikube/releases/v1.39.0/minikube-linux-amd64
+          sudo install minikube /usr/local/bin && rm minikube
+      - run: make e2e-minikube

@@ -17,15 +17,15 @@ jobs:
       version: ${{ steps.names.outputs.version }}
       registry: ${{ steps.names.outputs.registry }}
     steps:
-      - uses: actions/checkout@v5
-      - uses: actions/setup-python@v6
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v7
         with: {python-version-file: .python-version}
       - id: names
         run: python tools/release.py describe "$GITHUB_REF_NAME" "${REGISTRY:?set this variable of the repository}/$GITHUB_REPOSITORY_OWNER" >> "$GITHUB_OUTPUT"
       - run: make check
       - run: make test ARGS="tests/unit tests/property"
       - run: make test-base ARGS="--out dist"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with: {name: dist, path: dist, if-no-files-found: error}
 
   images:
@@ -43,16 +43,16 @@ jobs:
     env:
       IMAGE: ${{ needs.check.outputs.registry }}/flobc-${{ matrix.role }}
     steps:
-      - uses: actions/checkout@v5
-      - uses: docker/setup-qemu-action@v3
-      - uses: docker/setup-buildx-action@v3
-      - uses: docker/login-action@v3
+      - uses: actions/checkout@v7
+      - uses: docker/setup-qemu-action@v4
+      - uses: docker/setup-buildx-action@v4
+      - uses: docker/login-action@v4
         with:
           registry: ${{ env.REGISTRY }}
           username: ${{ github.actor }}
           password: ${{ secrets.GITHUB_TOKEN }}
       - id: build
-        uses: docker/build-push-action@v6
+        uses: docker/build-push-action@v7
         with:
           context: .
           file: services/Dockerfile
@@ -65,11 +65,12 @@ jobs:
           tags: ${{ env.IMAGE }}:${{ needs.check.outputs.version }}${{ matrix.suffix }}
           push: true
           sbom: true
-      - uses: actions/attest-build-provenance@v3
+      - uses: actions/attest-build-provenance@v4
         with:
           subject-name: ${{ env.IMAGE }}
           subject-digest: ${{ steps.build.outputs.digest }}
           push-to-registry: true
+          create-storage-record: false
 
   chart:
     needs: [check, images]
@@ -81,8 +82,8 @@ jobs:
     env:
       IMAGES: ${{ needs.check.outputs.registry }}
     steps:
-      - uses: actions/checkout@v5
-      - uses: azure/setup-helm@v4
+      - uses: actions/checkout@v7
+      - uses: azure/setup-helm@v5
       - run: python3 tools/release.py set-registry "$IMAGES"
       - run: helm package charts/${{ matrix.chart }}
       - run: helm registry login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
@@ -91,16 +92,17 @@ jobs:
         run: |
           helm push flobc-*.tgz "oci://$IMAGES/charts" 2>&1 | tee pushed
           sed -n 's/^Digest: /digest=/p' pushed >> "$GITHUB_OUTPUT"
-      - uses: docker/login-action@v3
+      - uses: docker/login-action@v4
         with:
           registry: ${{ env.REGISTRY }}
           username: ${{ github.actor }}
           password: ${{ secrets.GITHUB_TOKEN }}
-      - uses: actions/attest-build-provenance@v3
+      - uses: actions/attest-build-provenance@v4
         with:
           subject-name: ${{ env.IMAGES }}/charts/${{ matrix.chart }}
           subject-digest: ${{ steps.push.outputs.digest }}
           push-to-registry: true
+          create-storage-record: false
 
   package:
     needs: [check, chart] # a published version of the package cannot be replaced, so it comes last
@@ -109,6 +111,6 @@ jobs:
     environment: pypi
     permissions: {contents: read, id-token: write}
     steps:
-      - uses: actions/download-artifact@v5 # the files that make test-base has tested
+      - uses: actions/download-artifact@v8 # the files that make test-base has tested
         with: {name: dist, path: dist}
       - uses: pypa/gh-action-pypi-publish@release/v1

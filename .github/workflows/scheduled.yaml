@@ -17,7 +17,7 @@ jobs:
       matrix: # a job may take six hours
         parts: [check demo test test-slow test-base test-flower, test-lowest test-newest, soak, zoo]
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with: {fetch-depth: 0, persist-credentials: false}
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: bash .ci/install
@@ -28,11 +28,11 @@ jobs:
   cluster: # the tests start a Kubernetes node as root (docs/development/test-cluster.md)
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with: {persist-credentials: false}
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with: {python-version-file: .python-version}
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: >-
           sudo apt-get update && sudo apt-get install -y etcd-server containernetworking-plugins conntrack debootstrap
           docker-registry redis-server
@@ -49,8 +49,8 @@ jobs:
           - {system: ubuntu-latest, python: "3.15"}
           - {system: macos-latest, python: "3.14"}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with: {persist-credentials: false}
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with: {python-version: "${{ matrix.python }}"}
       - run: make --keep-going demo test test-base

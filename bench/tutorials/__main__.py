@@ -13,7 +13,15 @@ import tempfile
 from pathlib import Path
 
 from bench.support.machine import format_machine, get_machine
-from bench.tutorials.pages import Outcome, execute, find_outcome, follow, list_commands, read_metric
+from bench.tutorials.pages import (
+    Outcome,
+    execute,
+    find_outcome,
+    follow,
+    install_torch_for_monai,
+    list_commands,
+    read_metric,
+)
 
 METRICS = {"hospitals": "roc_auc", "texts": "accuracy", "images": "accuracy", "segmentation": "dice"}
 EXPORT = "flobc model export"
@@ -63,6 +71,7 @@ def main() -> None:
         for name in options.only or METRICS:
             folder = Path(options.keep or temporary, name).absolute()
             folder.mkdir(parents=True)
+            os.environ["PYTHONPATH"] = install_torch_for_monai() if name == "segmentation" else ""
             print("\n".join(compare(name, folder)), flush=True)
 
 

@@ -4,6 +4,7 @@ import os
 import re
 import subprocess
 import sys
+import sysconfig
 import tempfile
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -28,6 +29,29 @@ def list_commands(name: str) -> list[str]:
     page = (ROOT / "docs" / "tutorials" / f"{name}.md").read_text(encoding="utf-8")
     blocks = re.findall(r"(?ms)^```sh\n(.*?)^```", page)
     return [line for block in blocks for line in block.replace("\\\n", "").splitlines()]
+
+
+def install_torch_for_monai() -> str:
+    """Return a PYTHONPATH with the older torch that the segmentation tutorial asks for."""
+    page = (ROOT / "docs" / "tutorials" / "segmentation.md").read_text(encoding="utf-8")
+    [requirement] = re.findall(r"pip install .*'(torch<[\d.]+)'", page)
+    folder = ROOT / "build" / "torch-for-monai"
+    command = [
+        sys.executable,
+        "-m",
+        "uv",
+        "pip",
+        "install",
+        "--quiet",
+        "--no-deps",
+        "--target",
+        str(folder),
+        requirement,
+    ]
+    subprocess.run(command, check=True)
+    if not (folder / "nvidia").is_symlink():  # torch looks for CUDA's libraries beside its own folder
+        (folder / "nvidia").symlink_to(Path(sysconfig.get_path("purelib"), "nvidia"))
+    return str(folder)
 
 
 def execute(command: str, folder: Path) -> Outcome:

@@ -115,7 +115,7 @@ def _describe_unready(release: Release, pod: Pod) -> CheckResult:
 
 def _find_refusal(release: Release, workload: Workload) -> str | None:
     try:
-        return release.find_refusal(workload) if workload.ready < workload.wanted else None
+        return release.find_refusal(workload.name) if workload.ready < workload.wanted else None
     except FlobcError as error:
         return str(error)
 

@@ -469,7 +469,7 @@ data: {server.properties: '# Made by `make charts`; not to be edited.
 
     # A request takes its whole size from the heap when its first bytes arrive. Without this bound, some hundred slow uploads
 
-    # end the broker; with it, further ones wait. Kafka demands that the greatest request fits. Ours have at most 2 MB.
+    # end the broker; with it, all further requests wait. Kafka demands that the greatest one fits. Ours have at most 2 MB.
 
     queued.max.request.bytes=67108864
 
@@ -560,7 +560,7 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/component: kafka, app.kubernetes.io/instance: flobc, app.kubernetes.io/name: flobc}
-      annotations: {checksum/config: 287b66393dde0a043aa0f6c9447595171182450deb351a7fa6a85130e3bb9568}
+      annotations: {checksum/config: 2df4886637359aee281858159101e3b104cb4c39fe98860679f531d7457156b1}
     spec:
       enableServiceLinks: false
       serviceAccountName: flobc-kafka

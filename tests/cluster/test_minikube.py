@@ -1,7 +1,7 @@
 """The guide's commands for minikube.
 
-``make e2e-minikube`` runs this file on minikube. The test node plays its part: it has minikube's label, its API's port and
-the memory of its smallest default, and it enforces policies towards the node too.
+``make e2e-minikube`` runs this file on minikube. The test node plays its part: it has minikube's label, its API's
+port and the memory of its smallest default, and it enforces policies towards the node too.
 """
 
 import time

@@ -3,7 +3,6 @@
 import json
 from contextlib import closing
 from functools import partial
-from importlib import import_module
 
 import numpy as np
 import pytest
@@ -17,6 +16,7 @@ from flobc.explorer.state import Explorer
 from flobc.model_export.export import export_folder
 from flobc.node.learning_engine import encode_metric
 from flobc.protocol.chain_metric import NO_METRIC
+from tests.support.monai import import_monai
 
 ROWS = np.random.default_rng(0).standard_normal((200, 2), np.float32)
 EXAMPLES = Examples(ROWS, 3 * ROWS[:, :1])
@@ -102,7 +102,7 @@ def test_invalid_monitor(tmp_path, monitor, message):
 )
 def test_blocks_state_the_accuracy_of_pixels_only_if_it_is_named(loss, metrics, stated):
     if loss == "DiceCELoss":
-        loss = import_module("monai.losses").DiceCELoss(sigmoid=True)  # the import takes five seconds
+        loss = import_monai().losses.DiceCELoss(sigmoid=True)
     images = ROWS.reshape(-1, 1, 4, 4)
     scans = Examples(images, np.float32(images > 1))
     splits = Splits(scans[:16], scans[16:], scans[16:])

@@ -11,7 +11,15 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from bench.tutorials.pages import Outcome, execute, find_outcome, follow, list_commands, read_metric
+from bench.tutorials.pages import (
+    Outcome,
+    execute,
+    find_outcome,
+    follow,
+    install_torch_for_monai,
+    list_commands,
+    read_metric,
+)
 from flobc.cli.main import main
 from tests.support.warm_python import warm_up
 
@@ -45,9 +53,10 @@ def execute_cheaply(request, monkeypatch, capfd):
     return execute if request.node.get_closest_marker("soak") else execute_here
 
 
-def test_three_sites_find_the_brain_and_the_report_shows_their_masks(tmp_path):
+def test_three_sites_find_the_brain_and_the_report_shows_their_masks(tmp_path, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", install_torch_for_monai())
     commands = [each.replace("flobc run", "flobc run --task-noise seeded") for each in shorten("segmentation", 2, 30)]
-    run = find_outcome(follow(commands, tmp_path, execute_warm), "flobc run")
+    run = find_outcome(follow(commands, tmp_path), "flobc run")
     results = json.loads((run.folder / "report" / "report.json").read_text())["sites"]["results"]
     pictures = json.loads((run.folder / "run" / "masks.json").read_text())["pictures"]
     assert [row["site"] for row in results] == list(pictures) == ["north", "south", "west"]

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from kafka import KafkaProducer
 from kafka.admin import ConfigResource, KafkaAdminClient
+from kafka.consumer.fetcher import Fetcher
 from kafka.errors import MessageSizeTooLargeError
 
 from flobc.adapters.detached_processes import DetachedProcess, LocalServer, is_port_open
@@ -380,6 +381,52 @@ def test_invalid_record_that_the_broker_leaves_compressed_is_read_as_empty(kafka
     with opened(settings, name) as topic:
         append_one(topic, b"next")
         assert [(entry.offset, entry.value[:9]) for entry in read_entries(topic, 2)] == [(0, b""), (1, b"next")]
+
+
+def test_invalid_transaction_at_the_end_of_a_topic_is_passed(kafka_address: str, name: str) -> None:
+    """WIRE-15. A reader that did not count the marker would wait for it until it gives up."""
+    settings = KafkaSettings(kafka_address)
+    ensure_topic(settings, name, 1, None)
+    with closing(KafkaProducer(bootstrap_servers=kafka_address, transactional_id=name)) as producer:
+        producer.init_transactions()
+        producer.begin_transaction()
+        producer.send(name, b"foreign").get(PATIENCE_S)
+        producer.commit_transaction()
+    with opened(settings, name) as topic:
+        assert [(entry.offset, entry.value) for entry in read_entries(topic, 2)] == [(0, b"foreign"), (1, b"")]
+        assert topic.ends() == {0: 2}
+
+
+def test_a_lossy_topic_that_returns_with_fewer_partitions_is_read(kafka_address, name, monkeypatch) -> None:
+    monkeypatch.setattr("flobc.adapters.kafka.topic._PAUSE_S", 0)
+    settings = KafkaSettings(kafka_address)
+    make_with_defaults(kafka_address, name, 3)
+    with opened(settings, name, is_lossy=True) as reader:
+        with closing(KafkaAdminClient(bootstrap_servers=kafka_address)) as admin:
+            admin.delete_topics([name])
+        keep_trying(lambda: ensure_topic(settings, name, 1, 600))
+        with opened(settings, name, is_lossy=True) as writer:
+            append_one(writer, b"new")
+        assert [entry.value for entry in read_entries(reader, 1)] == [b"new"]
+        assert reader.ends() == {0: 1}
+
+
+def test_a_question_for_offsets_fetches_metadata_before_it_is_repeated(kafka_address, name, monkeypatch) -> None:
+    settings = KafkaSettings(kafka_address)
+    ensure_topic(settings, name, 1, None)
+    handle = Fetcher._handle_list_offsets_response
+    with opened(settings, name) as topic:
+        cluster = topic._consumer._cluster
+        assert not cluster.metadata_request().allow_auto_topic_creation
+        updates = []
+        cluster.add_listener(updates.append)
+
+        def answer_as_former_leader(fetcher, response):
+            offsets, failed = handle(fetcher, response)
+            return (offsets, failed) if updates else ({}, set(offsets))
+
+        monkeypatch.setattr(Fetcher, "_handle_list_offsets_response", answer_as_former_leader)
+        assert topic.ends() == {0: 0}
 
 
 def test_a_topic_of_the_platform_team_is_used_and_its_risks_are_named(kafka_address: str, name: str) -> None:

@@ -16,6 +16,7 @@ from torch.nn import functional as fn
 
 from flobc import Examples, Objective, TorchTask
 from flobc.learning.task_api.model_spec import build_model_spec
+from tests.support.monai import import_monai
 
 FEW = settings(max_examples=max(1, settings().max_examples // 50))
 SEEDS = st.integers(0, 2**31)
@@ -70,10 +71,9 @@ def dice(wanted, found):
 @cache
 def import_libraries():
     """Import them only in the process that runs these tests, because it takes seconds."""
-    import monai  # noqa: PLC0415
     import torchmetrics.segmentation  # noqa: PLC0415
 
-    return monai, torchmetrics
+    return import_monai(), torchmetrics
 
 
 @pytest.mark.slow

@@ -30,7 +30,7 @@ redis:
   users: {redis: "999:999"}
   folders: {/data: "999:999 755"}
   writes: [--dir]
-  programs: [redis-server, redis-cli, mkdir]
+  programs: [redis-server, redis-cli, mkdir, od, tr]
 kafka:
   image: apache/kafka:4.4.0
   source: >-

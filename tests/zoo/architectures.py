@@ -15,6 +15,7 @@ from torch.nn.utils import prune
 from flobc.learning.frameworks.pytorch.objectives import Objective
 from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.task_api.task import Task, TrainSettings
+from tests.support.monai import import_monai
 from tests.zoo import data
 
 ADAM = TrainSettings(optimizer="adam", learning_rate=0.003, batch_size=16, epochs=2)
@@ -436,7 +437,7 @@ def unet() -> Task:
 @show("monai", "U-Net for volumes")
 def volumes() -> Task:
     def build() -> nn.Module:
-        from monai.networks.nets import UNet  # noqa: PLC0415
+        UNet = import_monai().networks.nets.UNet
 
         return UNet(3, 1, 2, channels=(4, 8, 16), strides=(2, 2), num_res_units=1, dropout=0.1)
 
@@ -446,7 +447,7 @@ def volumes() -> Task:
 @show("monai", "DenseNet for volumes")
 def dense_net() -> Task:
     def build() -> nn.Module:
-        from monai.networks.nets import DenseNet  # noqa: PLC0415
+        DenseNet = import_monai().networks.nets.DenseNet
 
         return DenseNet(3, 1, 3, init_features=8, growth_rate=4, block_config=(2, 2), bn_size=2)
 

@@ -32,7 +32,7 @@ kind: Pod
         - -c
         - |
           set -eu
-          test -s /redis/password || { read -r password </proc/sys/kernel/random/uuid; echo "$password" >/redis/password; }
+          test -s /redis/password || od -An -N16 -tx1 /dev/urandom | tr -d ' ' >/redis/password
           read -r password </redis/password
           mkdir -p /study/work/redis
           exec redis-server - --bind 127.0.0.1 --dir /study/work/redis \

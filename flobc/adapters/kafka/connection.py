@@ -14,6 +14,7 @@ from kafka.partitioner import murmur2  # type: ignore[import-untyped]
 
 from flobc.adapters.kafka.patches import (
     LOGIN_REFUSED,
+    forbid_topic_creation,
     prepare_library,
     raise_refusals,
     report_throttling,
@@ -276,6 +277,7 @@ def _open_client[Client](
         client = KafkaNetClient(**configs)
         network_clients.append(client)
         raise_refusals(client)
+        forbid_topic_creation(client)
         if settings.on_throttle is not None:
             report_throttling(client, settings.on_throttle)
         return client

@@ -1,4 +1,4 @@
-"""Fixes four faults of the library kafka-python at run time. They do not affect the protocol.
+"""Fixes seven faults of the library kafka-python at run time. They do not affect the protocol.
 
 - **Only one thread at a time compiles a decoder.** When the library receives the first answer of a type, it compiles a
   decoder for this type. Meanwhile it replaces an attribute that all threads share. If another thread reads the
@@ -8,6 +8,12 @@
   every header, and a record may have half a million. It also fails permanently if a header's name is not text.
 - **A compressed batch is not decompressed**, and counts as one empty record (WIRE-15). The library would decompress it
   without a limit, or fail permanently if it lacks the codec. Our writers never compress.
+- **A transaction's marker counts as one empty record too.** The library would pass it in silence, and a reader would
+  wait forever for a topic's last record. Our writers use no transactions.
+- **A question for offsets follows a partition's new leader.** The library would ask the former one again without a
+  pause, until its timeout.
+- **No question creates a topic.** The library does not pass its option for this on. A broker with Kafka's defaults
+  would create a deleted topic again, with a retention of seven days.
 - **A refused login raises an error.** The library would try again until its timeout, and never name the cause.
 
 The library also has no public way to read a topic's id, to count the pauses that a broker's quota imposes, or to close
@@ -29,7 +35,7 @@ import kafka  # type: ignore[import-untyped]
 from kafka import errors
 from kafka.errors import CorruptRecordError  # type: ignore[import-untyped]
 from kafka.protocol.schemas.fields.struct import StructField  # type: ignore[import-untyped]
-from kafka.record.default_records import ControlRecord, DefaultRecord, DefaultRecordBatch  # type: ignore[import-untyped]
+from kafka.record.default_records import DefaultRecord, DefaultRecordBatch  # type: ignore[import-untyped]
 from kafka.record.util import decode_varint  # type: ignore[import-untyped]
 
 from flobc.ports.telemetry import MAX_TRACES, read_traceparent
@@ -128,32 +134,57 @@ def _watch_throttling(connection: Any, on_throttle: Callable[[float], None]) -> 
     connection._maybe_throttle = throttle_and_report
 
 
-def skip_compressed(consumer: Any) -> None:
-    """Make a consumer read each compressed batch as one empty record."""
+def forbid_topic_creation(client: Any) -> None:
+    """Make a client's requests for metadata create no topic."""
+    client.cluster.config["allow_auto_create_topics"] = False
+
+
+def follow_new_leaders(consumer: Any) -> None:
+    """Make a consumer fetch metadata before it repeats a request for offsets."""
+    fetcher = consumer._fetcher
+    send = fetcher._send_list_offsets_requests
+
+    async def send_or_refresh(timestamps: Any) -> Any:
+        offsets, failed_partitions = await send(timestamps)
+        if failed_partitions:
+            raise errors.StaleMetadata
+        return offsets, failed_partitions
+
+    fetcher._send_list_offsets_requests = send_or_refresh
+
+
+def empty_foreign_batches(consumer: Any) -> None:
+    """Make a consumer read each batch as ``empty_if_foreign`` returns it."""
     fetcher = consumer._fetcher
     parse = fetcher.PartitionRecords
 
-    def parse_uncompressed(offset: int, partition: Any, records: Any, *arguments: Any, **options: Any) -> Any:
-        return parse(offset, partition, _UncompressedBatches(records, partition.topic), *arguments, **options)
+    def parse_own(offset: int, partition: Any, records: Any, *arguments: Any, **options: Any) -> Any:
+        return parse(offset, partition, _OwnBatches(records, partition.topic), *arguments, **options)
 
-    fetcher.PartitionRecords = parse_uncompressed
+    fetcher.PartitionRecords = parse_own
 
 
-class _UncompressedBatches:
+def empty_if_foreign(batch: Any, topic: str) -> Any:
+    """Return a batch, or one empty record in place of a compressed batch or a transaction's marker (WIRE-15)."""
+    if batch.compression_type:
+        _warn_of_compression(topic)
+    return _EmptiedBatch(batch) if batch.compression_type or batch.is_control_batch else batch
+
+
+class _OwnBatches:
     def __init__(self, records: Any, topic: str) -> None:
         self._records = records
         self._topic = topic
 
     def next_batch(self) -> Any:
         batch = self._records.next_batch()
-        if batch is None or not batch.compression_type:
-            return batch
-        _warn_of_compression(self._topic)
-        return _EmptiedBatch(batch)
+        return None if batch is None else empty_if_foreign(batch, self._topic)
 
 
 class _EmptiedBatch:
     """A batch with one empty record at its last offset, so that a reader's position passes it."""
+
+    is_control_batch = False
 
     def __init__(self, batch: Any) -> None:
         self._batch = batch
@@ -220,9 +251,10 @@ def read_record(batch: Any) -> Any:
 
     has_brokers_time = batch.timestamp_type == batch.LOG_APPEND_TIME
     time_ms = batch.max_timestamp if has_brokers_time else batch.first_timestamp + time_delta_ms
-    record_class = ControlRecord if batch.is_control_batch else DefaultRecord
     offset = batch.base_offset + offset_delta
-    return record_class(length, offset, time_ms, batch.timestamp_type, key, value, _read_traces(buffer[:end], position))
+    return DefaultRecord(
+        length, offset, time_ms, batch.timestamp_type, key, value, _read_traces(buffer[:end], position)
+    )
 
 
 def _read_bytes(buffer: memoryview, position: int) -> tuple[bytes | None, int]:

@@ -161,7 +161,6 @@ class RecordWriter:
                 max_request_size=2 * MAX_RECORD_BYTES,
                 max_block_ms=to_ms(self._settings.request_timeout_s),
                 delivery_timeout_ms=to_ms(self._timeout_factor * self._settings.delivery_timeout_s),
-                allow_auto_create_topics=False,
                 metrics_enabled=False,
                 **(_PIPELINED if self._may_repeat else _IDEMPOTENT),
             )

@@ -16,7 +16,7 @@ from pathlib import Path
 from kafka.errors import CorruptRecordError  # type: ignore[import-untyped]
 from kafka.record import MemoryRecords  # type: ignore[import-untyped]
 
-from flobc.adapters.kafka.patches import read_traces
+from flobc.adapters.kafka.patches import empty_if_foreign, prepare_library, read_traces
 from flobc.errors import DataError, TransientError
 from flobc.ports.topics import Entry
 
@@ -55,6 +55,8 @@ class StoredTopic:
     """
 
     def __init__(self, directory: Path, name: str) -> None:
+        prepare_library()  # so that it reads the same records as a consumer
+        self._name = name
         folders = {path.name.removeprefix(f"{name}-"): path for path in directory.glob(f"{name}-*")}
         has_consecutive_partitions = set(folders) == set(map(str, range(len(folders))))
         if not folders or not has_consecutive_partitions:
@@ -113,7 +115,7 @@ class StoredTopic:
         return entries
 
     def _parse(self, partition: int, batch: _Batch) -> Iterator[Entry]:
-        """Read a batch from its segment, check its checksum, and yield its records. A control batch yields none."""
+        """Read a batch from its segment, check its checksum, and yield its records."""
         try:
             with batch.segment.open("rb") as file:
                 file.seek(batch.position)
@@ -121,9 +123,8 @@ class StoredTopic:
             if batch_records is None or not batch_records.validate_crc():
                 raise CorruptRecordError("a checksum is wrong")
 
-            if not batch_records.is_control_batch:
-                for record in batch_records:
-                    yield Entry(partition, record.offset, record.value or b"", read_traces(record.headers))
+            for record in empty_if_foreign(batch_records, self._name):
+                yield Entry(partition, record.offset, record.value or b"", read_traces(record.headers))
         except (OSError, CorruptRecordError, ValueError, struct.error) as error:
             raise DataError(
                 f"Kafka's file {batch.segment} is damaged at byte {batch.position} ({error}); restore it from a backup."

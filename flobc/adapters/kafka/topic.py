@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import Any, Self
 
 from kafka import KafkaConsumer, TopicPartition  # type: ignore[import-untyped]
-from kafka.errors import LogTruncationError, OffsetOutOfRangeError, RequestTimedOutError  # type: ignore[import-untyped]
+from kafka.errors import KafkaConnectionError, LogTruncationError, OffsetOutOfRangeError, RequestTimedOutError  # type: ignore[import-untyped]
 
 from flobc.adapters.kafka.admin import delete_records, refuse_other_prefix
 from flobc.adapters.kafka.connection import (
@@ -27,7 +27,13 @@ from flobc.adapters.kafka.connection import (
     translating_errors,
 )
 from flobc.adapters.kafka.download_progress import DownloadProgress
-from flobc.adapters.kafka.patches import get_topic_id, read_traces, skip_compressed, write_traces
+from flobc.adapters.kafka.patches import (
+    empty_foreign_batches,
+    follow_new_leaders,
+    get_topic_id,
+    read_traces,
+    write_traces,
+)
 from flobc.adapters.kafka.producer import RecordWriter
 from flobc.errors import DataError, FlobcError, LogLostError, TransientError
 from flobc.ports.telemetry import SILENCE, Meter
@@ -296,8 +302,9 @@ class KafkaTopic:
         """Ask for the topic's leaders and its id, because the topic may have been created again."""
         try:
             self._consumer.topics()
-        except RequestTimedOutError:
-            # The library asks a random broker of those that it knew last, and may choose one that hangs many times.
+        except RequestTimedOutError, KafkaConnectionError:
+            # The library asks a random broker of those that it knew last. It may choose one that hangs many times, and
+            # never returns to the configured addresses if all are gone.
             self._reopen(self._timeout_factor)
 
     def _check_topic_id(self) -> bool:
@@ -316,6 +323,8 @@ class KafkaTopic:
             if not self._is_lossy:
                 raise self._build_loss()
             logger.warning("The topic %s was deleted and made again; reading it from its first record.", self._topic)
+            self._partitions = self._list_partitions()  # it may have fewer now
+            self._consumer.assign(self._partitions)
             self.seek({})
         self.topic_id = topic_id
         return False
@@ -554,8 +563,8 @@ def _open_consumer(settings: KafkaSettings, download: DownloadProgress, timeout_
         fetch_max_wait_ms=to_ms(settings.fetch_wait_s),
         fetch_max_bytes=_FETCH_BYTES if timeout_factor == 1 else _SLOW_FETCH_BYTES,
         max_partition_fetch_bytes=_FETCH_BYTES,
-        allow_auto_create_topics=False,
         metrics_enabled=False,
     )
-    skip_compressed(consumer)
+    empty_foreign_batches(consumer)
+    follow_new_leaders(consumer)
     return consumer

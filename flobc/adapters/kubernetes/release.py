@@ -200,7 +200,7 @@ class Release:
         """Return the pods, also those of Jobs and tests."""
         return [_read_pod(pod) for pod in self._list("pods", self.cluster.core.list_namespaced_pod)]
 
-    def find_refusal(self, workload: Workload) -> str | None:
+    def find_refusal(self, workload_name: str) -> str | None:
         """Return why Kubernetes last refused to create a pod of this workload, such as for a quota, or None."""
         with translating_errors(f"list the events of {self.namespace}", RELEASE_RIGHTS):
             events = self.cluster.core.list_namespaced_event(
@@ -211,7 +211,7 @@ class Release:
         for event in events:
             subject = event.involved_object.name
             # A Deployment's events are those of its ReplicaSets, whose names have one more part.
-            if workload.name in (subject, subject.rpartition("-")[0]):
+            if workload_name in (subject, subject.rpartition("-")[0]):
                 workload_events.append(event)
 
         newest_event = max(

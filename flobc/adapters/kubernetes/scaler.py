@@ -4,6 +4,7 @@ import json
 import shutil
 import statistics
 import subprocess
+import time
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -14,10 +15,13 @@ from typing import Any
 from prometheus_client.parser import text_string_to_metric_families
 
 from flobc.adapters.kubernetes.client import COMPONENT, GROUP, INSTANCE, PARTY, TIMEOUT_S, Cluster, translating_errors
+from flobc.adapters.kubernetes.release import Release
 from flobc.errors import TransientError, UsageError
 from flobc.ports.scaler import ScaledRole, Usage
 from flobc.protocol.params import MAX_VALIDATORS
 
+ADMISSION_S = 20.0
+"""All pods of a StatefulSet are created at once. A quota may refuse one briefly, while a Job or another pod ends."""
 _NO_GROUP = "default"
 """The value of the label ``flobc/group`` for trainers outside ``trainers.groups``."""
 
@@ -41,6 +45,7 @@ class KubernetesScaler:
         self._cluster = cluster
         self._namespace = namespace
         self._release = release
+        self._missing_since_s: dict[str, float] = {}
 
     def get_replicas(self, role: ScaledRole) -> int:
         """Return the desired number of nodes."""
@@ -126,9 +131,34 @@ class KubernetesScaler:
         self._require_helm().set_counts(trainers, validators, "--set-json", f"chain.options={json.dumps(options)}")
 
     def is_ready(self, role: ScaledRole) -> bool:
-        """Return whether exactly the desired pods exist and all are ready."""
+        """Return whether exactly the desired pods exist and all are ready.
+
+        Raises:
+            UsageError: If the cluster refuses to create a pod, such as for a quota.
+        """
         stateful_sets = self._find(role)
+        self._require_admission(role, stateful_sets.scaled)
         return all(_is_ready(workload) for workload in (stateful_sets.scaled, *stateful_sets.groups))
+
+    def _require_admission(self, role: ScaledRole, workload: Any) -> None:
+        """Raise UsageError with the cluster's reason, if pods have been missing for ``ADMISSION_S``."""
+        name, pods = workload.metadata.name, workload.status.replicas or 0
+        if pods >= workload.spec.replicas:
+            self._missing_since_s.pop(name, None)
+            return
+        if time.monotonic() - self._missing_since_s.setdefault(name, time.monotonic()) < ADMISSION_S:
+            return
+
+        try:
+            refusal = Release(self._cluster, self._namespace, self._release).find_refusal(name)
+        except UsageError:  # this user may not list events
+            return
+        if refusal:
+            del self._missing_since_s[name]
+            raise UsageError(
+                f"The cluster admits only {pods} of {workload.spec.replicas} {role} pods ({refusal}); scale to fewer, "
+                "or make room."
+            )
 
     def _find(self, role: ScaledRole) -> _StatefulSets:
         """Return a role's StatefulSets: the one that can be scaled, and those of ``trainers.groups``.

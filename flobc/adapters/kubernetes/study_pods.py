@@ -154,8 +154,8 @@ class PodRunner:
     def _refresh(self) -> None:
         """List the studies' pods again, and update what is known about each study.
 
-        A study whose pod is gone loses its login at the proxy. Pods that have ended, and pods of an earlier site pod,
-        are deleted.
+        A study whose pod is gone loses its login at the proxy. Pods that have ended, and pods of an earlier site
+        process, are deleted.
         """
         # Select by these two labels only. An upgrade may change the other labels while the earlier pods still run.
         selector = ",".join(f"{key}={self._template['metadata']['labels'][key]}" for key in (INSTANCE, COMPONENT))
@@ -179,7 +179,9 @@ class PodRunner:
             self._started[name] = describe_problem(pod, now_s - since_s, _NETWORK_PROBLEMS)
 
             # A pod of an earlier site has that site's template, and the garbage collector may take long to delete it.
-            is_ours = any(owner.uid == self._site.uid for owner in pod.metadata.owner_references or ())
+            # A pod from before this container's restart has a login that the proxy no longer knows.
+            is_owned = any(owner.uid == self._site.uid for owner in pod.metadata.owner_references or ())
+            is_ours = is_owned and name in self._logins
             is_over = phase == "Succeeded" or (phase == "Failed" and now_s - since_s >= BACKOFF_S)
             if is_over or not is_ours:
                 self.stop(name)
@@ -228,7 +230,8 @@ class PodRunner:
     def _build_pod(self, assignment: Assignment) -> dict[str, Any]:
         """Return the manifest of a study's pod: the template with the study's command, folders, data sets and port."""
         pod = copy.deepcopy(dict(self._template))
-        owner = {"apiVersion": "v1", "kind": "Pod", "name": self._site.name, "uid": self._site.uid}
+        # Without a controller, `kubectl drain` would refuse to evict the pod.
+        owner = {"apiVersion": "v1", "kind": "Pod", "name": self._site.name, "uid": self._site.uid, "controller": True}
         pod["metadata"] |= {"name": self._get_pod_name(assignment.name), "ownerReferences": [owner]}
         pod["metadata"]["labels"][STUDY] = assignment.name
 

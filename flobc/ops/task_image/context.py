@@ -66,6 +66,8 @@ def list_requirements(code: Code) -> list[str]:
             extras += (match["extras"] or "").replace(",", " ").split()
         else:
             lines.append(line)
+        if re.match(r"flwr(?![\w-])", line):  # apps allow every later version, and FLoBC only the tested ones
+            extras.append("flower")
 
     flobc_requirements = _read_own_requirements()
     for extra in extras:

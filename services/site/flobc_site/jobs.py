@@ -207,6 +207,8 @@ class StudyJobs:
 
         name = job.assignment.name
         folder = JobFolder(job.assignment.folder)
+        if started.get(name):  # such as a pod that waits for the GPU of a running study; the check has not begun
+            job.since_s = now_s
         if job.attempts:
             job.result = folder.read_check() or self._find_failure(job, now_s, is_started=name in started)
 

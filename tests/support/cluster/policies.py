@@ -14,6 +14,9 @@ from collections.abc import Iterator
 from ipaddress import ip_network
 from typing import Any
 
+import urllib3
+from kubernetes import client, config
+
 Item = dict[str, Any]
 CHAINS = {"Egress": "FLOBC-EGRESS", "Ingress": "FLOBC-INGRESS"}
 JUMPS = (
@@ -82,18 +85,30 @@ def apply_table(table: str) -> None:
     subprocess.run(["iptables-restore", "--wait", "--noflush"], input=table, text=True, check=True)
 
 
+def list_items(core: client.CoreV1Api, network: client.NetworkingV1Api) -> list[Item]:
+    """Ask without the library's models, and without kubectl. Either would take a good part of a core from the pods."""
+    requests = {
+        "Pod": core.list_pod_for_all_namespaces,
+        "Namespace": core.list_namespace,
+        "NetworkPolicy": network.list_network_policy_for_all_namespaces,
+    }
+    answers = {kind: json.loads(request(_preload_content=False).data) for kind, request in requests.items()}
+    return [item | {"kind": kind} for kind, answer in answers.items() for item in answer["items"]]
+
+
 def main(kubeconfig: str, _root: str) -> None:
     """Enforce until the process is ended."""
-    command = ["kubectl", "--kubeconfig", kubeconfig, "get", "pods,namespaces,networkpolicies", "-A", "-o", "json"]
+    config.load_kube_config(kubeconfig)
+    core, network = client.CoreV1Api(), client.NetworkingV1Api()
     applied = ""
     while True:
         try:
-            table = build_table(json.loads(subprocess.check_output(command))["items"])
+            table = build_table(list_items(core, network))
             if table != applied:
                 apply_table(table)
                 applied = table
-        except subprocess.CalledProcessError as error:
-            print(f"policies not enforced: {error}", file=sys.stderr, flush=True)
+        except (subprocess.CalledProcessError, client.ApiException, urllib3.exceptions.HTTPError, KeyError) as error:
+            print(f"policies not enforced: {error!r}", file=sys.stderr, flush=True)
         time.sleep(_POLL_S)
 
 

@@ -107,7 +107,8 @@ def test_a_study_mounts_only_its_folders_and_its_data(api: KubeApi, runner: PodR
         ("hospital", "public.csv", "/study/data/validation/patients/patients.csv", True),
     }
     assert {"name": "slot-1", "containerPort": 7001} in spec["containers"][0]["ports"]
-    assert [owner["uid"] for owner in api.pods[POD]["metadata"]["ownerReferences"]] == [SITE.uid]
+    (owner,) = api.pods[POD]["metadata"]["ownerReferences"]
+    assert (owner["uid"], owner["controller"]) == (SITE.uid, True)
 
 
 @pytest.mark.parametrize("path", ["claim:my.data", "claim:a/scans.old/", "claim:a/v1.2", "claim:a/b.c/d"])
@@ -207,6 +208,14 @@ def test_a_site_deletes_the_pods_of_its_predecessor_only(api: KubeApi, cluster: 
     assert not is_deleted(api)
     successor = PodRunner(cluster, replace(SITE, uid="uid-3"), get_study_template(render_site()), Logins())
     assert successor.list_started() == {"relapse": None}
+    assert is_deleted(api)
+
+
+def test_a_restarted_container_of_the_site_deletes_the_pods_whose_logins_it_has_lost(api, cluster, runner) -> None:
+    runner.start(RELAPSE)
+    assert runner.list_started() == {"relapse": None}
+    assert not is_deleted(api)
+    PodRunner(cluster, SITE, get_study_template(render_site()), Logins()).list_started()
     assert is_deleted(api)
 
 

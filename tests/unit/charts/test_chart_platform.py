@@ -21,6 +21,7 @@ from tests.support.chart import (
     get_pod,
     helm,
     list_names,
+    list_pods,
     load_values,
     render,
     render_example,

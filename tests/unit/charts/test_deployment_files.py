@@ -127,6 +127,7 @@ case "$(basename "$0") $*" in
 "docker build"*) touch "$CALLS.built" ;;
 "docker info --format"*) echo "${MEMORY:-8000000000}" ;;
 "kind version") echo "kind v${KIND:-0.34.0} go1.27.1 linux/amd64" ;;
+"minikube image ls"*) test -n "${FULL_DISK:-}" || grep "minikube image load" "$CALLS" ;;
 "minikube start"*) touch "$CALLS.minikube" ;;
 "kubectl get nodes --selector minikube.k8s.io/name"*) if test -e "$CALLS.minikube"; then echo node/flobc; fi ;;
 *"--until 1") exit "${BLOCKS:-0}" ;;
@@ -182,6 +183,12 @@ def test_each_kind_of_cluster_gets_the_images_and_its_own_values(program: str, t
     (loaded,) = [call for call in calls if call.startswith(program) and " load " in call]
     assert loaded.count(" flobc-") == 4
     assert f"-f k8s/values-{program}.yaml" in next(call for call in calls if call.startswith("helm upgrade"))
+
+
+def test_an_image_that_minikube_has_not_loaded_is_named(tmp_path: Path) -> None:
+    done, _ = make(tmp_path, "minikube-up", FULL_DISK="yes")
+    assert done.returncode != 0
+    assert "minikube has not loaded flobc-ledger:" in done.stderr
 
 
 def test_invalid_a_kind_whose_network_stalls_is_refused_before_any_build(tmp_path: Path) -> None:

@@ -7,8 +7,11 @@ import sys
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
+from packaging.specifiers import SpecifierSet
 
 from flobc.cli.main import EXIT_USAGE, main
+from flobc.learning.frameworks.flower.task import TESTED_VERSIONS
 from flobc.learning.user_code.plugins import require_code
 from flobc.learning.user_code.task_code import find_task_code
 from flobc.ops.sizing import MIB
@@ -92,7 +95,8 @@ def test_pip_gets_the_packages_of_flobc_but_never_flobc_itself(folder: Path) -> 
 def test_a_flower_app_is_found_with_its_dependencies() -> None:
     task, code = find_code(ROOT / "examples" / "flower" / "digits-app", None)
     assert task == "flower:."
-    assert "flwr>=1.41.0" in list_requirements(code)
+    versions = [Requirement(line).specifier for line in list_requirements(code) if line.startswith("flwr")]
+    assert versions == [SpecifierSet(">=1.41.0"), SpecifierSet(TESTED_VERSIONS)]
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,7 @@ Each trainer calls the ClientApp's ``train`` with its own partition, and each va
 loads its data itself. So the ``Examples`` of this task only say which partition the app must load.
 """
 
+import importlib.metadata
 import logging
 import re
 import sys
@@ -16,8 +17,10 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 import numpy.typing as npt
+from packaging.specifiers import SpecifierSet
 
 from flobc.errors import DataError, UsageError
+from flobc.extras import require_extras
 from flobc.learning.frameworks.flower.metric_names import MetricNames, Metrics, count_examples, find_training_loss
 from flobc.learning.frameworks.pytorch.determinism import own_randomness
 from flobc.learning.task_api.capabilities import Suggestions
@@ -53,6 +56,20 @@ _CLEAR_LEAD = 0.02
 """A loss that is lower by a smaller share may be chance. Apps do not report its variance."""
 
 
+TESTED_VERSIONS = ">=1.42,!=1.43.*,!=1.44.*,!=1.45.*,!=1.46.*,<1.48"
+"""FLoBC calls and replaces private parts of flwr. Before you allow a version, run ``make test-flower`` with it."""
+
+
+def _require_tested_version() -> None:
+    require_extras("flower")
+    version = importlib.metadata.version("flwr")
+    if version not in SpecifierSet(TESTED_VERSIONS):
+        raise UsageError(
+            f"FLoBC uses private parts of Flower, and was not tested with flwr {version}; install one with which it "
+            f"was: pip install 'flwr{TESTED_VERSIONS}'"
+        )
+
+
 def build_flower_task(path: str, overrides: str) -> FlowerTask:
     """Return the task for a Flower app.
 
@@ -72,6 +89,7 @@ def build_flower_task(path: str, overrides: str) -> FlowerTask:
             "folder that flwr new created, as flower:PATH."
         )
 
+    _require_tested_version()
     from flobc.learning.frameworks.flower.app import FlowerApp  # noqa: PLC0415 - flwr is optional
 
     app_overrides = _METRIC_OPTION.sub("", _PARTITIONS_OPTION.sub("", overrides))

@@ -3,7 +3,6 @@
 import random
 import weakref
 from concurrent.futures import ThreadPoolExecutor
-from importlib import import_module
 from types import SimpleNamespace
 
 import numpy as np
@@ -41,15 +40,11 @@ from flobc.learning.frameworks.pytorch.batch_cache import BatchCache
 from flobc.learning.frameworks.pytorch.batches import Batch
 from flobc.learning.frameworks.pytorch.determinism import GeneratorStates
 from flobc.preparation.data_shards import load_training_shards, load_validation_shard
+from tests.support.monai import import_monai
 
 SETTINGS = TrainSettings(batch_size=4, epochs=2)
 ROWS = torch.randn(24, 5, generator=torch.Generator().manual_seed(0))
 LABELS = torch.arange(24) % 2
-
-
-def load_monai():
-    """The import takes five seconds, so the tests that need it are slow."""
-    return import_module("monai")
 
 
 class Items(Dataset):
@@ -70,7 +65,7 @@ class Noisy(Dataset):
     def __init__(self, first=0):
         self.first = first
         self.generator = np.random.default_rng()
-        transforms = load_monai().transforms
+        transforms = import_monai().transforms
         self.transform = transforms.Compose([transforms.RandGaussianNoise(prob=1)])
 
     def __len__(self):
@@ -233,7 +228,7 @@ def test_an_unreadable_example_is_named(tmp_path, workers):
         np.save(file, ROWS[0].numpy())
     files[7].write_bytes(b"")
 
-    dataset = Subset(load_monai().data.Dataset(files, lambda file: (np.load(file), 0)), range(2, 9))
+    dataset = Subset(import_monai().data.Dataset(files, lambda file: (np.load(file), 0)), range(2, 9))
     with pytest.raises(DataError, match=r"^Cannot read example 7 of Dataset, from \S+7.npy \(.*EOFError.*remove it.$"):
         train(DataLoader(dataset, 4, num_workers=workers))
 
@@ -278,7 +273,7 @@ def test_a_model_sees_only_windows_of_volumes_that_differ_in_size(caplog):
 
     images = [torch.randn(1, 5 + more, 7, 6, generator=torch.Generator().manual_seed(more)) for more in range(4)]
     scans = [{"image": image, "label": (image > 0).float()} for image in images]
-    monai = load_monai()
+    monai = import_monai()
     crops = monai.data.Dataset(
         scans, monai.transforms.RandCropByPosNegLabeld(["image", "label"], "label", [4] * 3, num_samples=2)
     )
@@ -312,7 +307,7 @@ def test_a_model_sees_only_windows_of_volumes_that_differ_in_size(caplog):
 def test_dice_with_a_sigmoid_leaves_out_a_background_channel(first, include_background, dice):
     examples = Examples(np.zeros((1, 1, 2, 2)), np.array([first, [0, 0, 0, 1]], np.float32).reshape(1, 2, 2, 2))
     task = TorchTask(
-        "masks", lambda: nn.Conv2d(1, 2, 1), None, loss=load_monai().losses.DiceLoss(include_background, sigmoid=True)
+        "masks", lambda: nn.Conv2d(1, 2, 1), None, loss=import_monai().losses.DiceLoss(include_background, sigmoid=True)
     )
     assert task.measure(np.array([0, 0, 5, -5], np.float32), examples)["dice"] == dice
 

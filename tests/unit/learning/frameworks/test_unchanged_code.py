@@ -13,6 +13,7 @@ from torch.utils.checkpoint import checkpoint
 from flobc import DatasetExamples, Examples, FlobcError, PersonalizedTask, Splits, TorchTask, TrainSettings
 from flobc.learning.privacy.secret_seed import SecretSeed
 from flobc.text.warning_once import warn_once
+from tests.support.monai import import_monai
 
 ROWS = np.random.default_rng(0).standard_normal((8, 4), np.float32)
 TABLE = Examples(ROWS, (ROWS[:, 0] > 0).astype(int))
@@ -83,7 +84,7 @@ def test_equal_seeds_stay_equal_and_others_different(kind, seed):
 
 @pytest.mark.slow
 def test_masks_fit_images_that_have_further_transforms():
-    kinds = import_module("monai.transforms")
+    kinds = import_monai().transforms
     pairs = []
 
     class Scans(list):
@@ -104,7 +105,7 @@ def test_masks_fit_images_that_have_further_transforms():
 
 @pytest.mark.slow
 def test_invalid_dataset_that_shows_only_its_cache():
-    cached = import_module("monai.data").SmartCacheDataset(list(range(8)), cache_num=4, progress=False)
+    cached = import_monai().data.SmartCacheDataset(list(range(8)), cache_num=4, progress=False)
     with pytest.raises(FlobcError, match="4 cached of its 8"):
         DatasetExamples(torch.utils.data.Subset(cached, [0, 1]))
 

@@ -52,6 +52,16 @@ def test_a_role_is_scaled_and_no_other(api: KubeApi, scaler: KubernetesScaler) -
     assert (scaler.get_replicas("trainer"), scaler.get_replicas("validator")) == (3, 4)
 
 
+def test_invalid_pods_that_a_quota_keeps_refusing_are_named(api, scaler, monkeypatch) -> None:
+    scaler.set_replicas("trainer", 8)
+    event = {"metadata": {}, "involvedObject": {"name": f"{RELEASE}-trainer"}, "message": "exceeded quota: small"}
+    api.events.append(event | {"lastTimestamp": "2030-01-01T00:00:00Z"})
+    assert not scaler.is_ready("trainer")
+    monkeypatch.setattr("flobc.adapters.kubernetes.scaler.ADMISSION_S", 0)
+    with pytest.raises(UsageError, match=r"admits only 6 of 8 trainer pods \(exceeded quota: small\)"):
+        scaler.is_ready("trainer")
+
+
 def test_numbers_are_of_trainers_and_not_of_pods(api: KubeApi, scaler: KubernetesScaler) -> None:
     api.add_set("trainer", 2, FLOBC_TRAINERS_PER_PROCESS="4")
     assert scaler.get_replicas("trainer") == 8
