@@ -1,7 +1,7 @@
 """Measure how often a run asks about a site before round 1, and what the answers give an unusual site.
 
 The model is a perceptron on ``fashion-mnist:small`` at four sites. A pretrained one has learnt from 5,000 other images.
-Ordinary sites have their own mix of labels or their own size. An unusual site has the two classes that the model has
+Ordinary sites have their own mix of labels. An unusual site has the two classes that the model has
 never seen, or rotated images.
 """
 
@@ -29,7 +29,7 @@ UNUSUAL = "site-3"
 PRETRAINING_EXAMPLES = 5000
 SITE_EXAMPLES = 8000
 KNOWN_CLASSES = 8
-ORDINARY = ("dirichlet:0.1", "dirichlet:0.5", "dirichlet:1", "label:3", "quantity:2")
+ORDINARY = ("dirichlet:0.1", "dirichlet:0.5", "dirichlet:1", "label:3", "label:5")
 SETTINGS = TrainSettings(optimizer="sgd", learning_rate=0.05, batch_size=32, steps=30)
 
 type Division = Callable[[Examples, int], tuple[Examples, np.ndarray]]
