@@ -25,7 +25,8 @@ explorer:
     limits: {memory: 256Mi}
 genesis:
   resources:
-    requests: {cpu: 50m, memory: 256Mi}
+    # On a full machine, a pod's share of the processors follows its request. With 50m, an upgrade would take minutes.
+    requests: {cpu: 500m, memory: 256Mi}
     limits: {memory: 768Mi}
 kafka:
   bundled:

@@ -4,10 +4,11 @@ ratio: "2:2"
 ledgers:
   keepBlocks: 5000
 # minikube tells Kubernetes the memory of the whole host, so the scheduler would admit pods for which there is no room, and
-# the kernel would then kill processes. This quota refuses such a pod instead. It leaves room for one Job of an upgrade.
+# the kernel would then kill processes. This quota refuses such a pod instead. It has room for three trainers, two validators
+# and one Job of an upgrade, which use less than they request.
 extraObjects:
   - apiVersion: v1
     kind: ResourceQuota
     metadata: {name: flobc-minikube}
     spec:
-      hard: {requests.memory: 3200Mi}
+      hard: {requests.memory: 3264Mi}

@@ -5,5 +5,5 @@ steps:
   - {trainers: 2, validators: 2}
   - {trainers: 3, validators: 2}
 repeats: 3
-warm_up: {seconds: 5}
-measure: {seconds: 20}
+warm_up: {seconds: 2}
+measure: {seconds: 12}

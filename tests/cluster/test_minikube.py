@@ -15,8 +15,8 @@ from tests.support.cluster.node_files import NAME
 from tests.support.cluster.release import PATIENCE_S, Release
 from tests.support.cluster.shell import Shell, opening_shell
 
-RELEASE_BYTES = 2816 << 20
-"""What minikube's own programs leave of 3 GiB."""
+RELEASE_BYTES = (2816 - 256) << 20
+"""What minikube's own programs leave of 3 GiB, without the request of Grafana, which cannot start on the test node."""
 LABEL = "minikube.k8s.io/name"
 
 

@@ -521,7 +521,7 @@ def compute_machine_share(before: Usage, after: Usage) -> float | None:
         for name in after.machine_s
         if name in before.machine_s and seconds > 0 and after.cores.get(name)
     ]
-    return max(shares, default=None)
+    return min(max(shares), 1.0) if shares else None  # a kubelet's counter and its time are not read at once
 
 
 def compute_others_share(before: Usage, after: Usage) -> float | None:

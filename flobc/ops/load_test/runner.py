@@ -103,13 +103,14 @@ def _measure(
         say(f"{show_count(len(missing_repeats), 'measurement')} to make. This takes {timetable.describe_time_left()}.")
 
         # The stack undoes these steps in reverse order. The trainers are restored before the backstop, because
-        # turning the backstop on takes a block, and the last measurement has stopped all trainers.
+        # turning the backstop on takes a block, and the last measurement has stopped all trainers. They start while
+        # that change is prepared.
         if not system.is_new:
             stack.enter_context(restoring(system.scaler, say, plan.ready_timeout_s))
         if suspends_backstop:
             stack.callback(_report_changed_rules, system, state, say)
             stack.enter_context(suspending_backstop(system.backstop, state.params, timetable, say))
-            stack.enter_context(restoring(system.scaler, say, plan.ready_timeout_s, ("trainer",)))
+            stack.enter_context(restoring(system.scaler, say, plan.ready_timeout_s, ("trainer",), waits=False))
         stack.callback(
             timetable.begin, last_activity, "Stopping the system" if system.is_new else "Restoring the system"
         )

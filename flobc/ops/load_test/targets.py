@@ -70,8 +70,10 @@ def read_step(scaler: Scaler) -> LoadStep:
 
 
 @contextmanager
-def restoring(scaler: Scaler, say: Say, timeout_s: float, roles: Sequence[ScaledRole] = SCALED_ROLES) -> Iterator[None]:
-    """Restore the original numbers of these nodes on exit, with retries after transient errors."""
+def restoring(
+    scaler: Scaler, say: Say, timeout_s: float, roles: Sequence[ScaledRole] = SCALED_ROLES, *, waits: bool = True
+) -> Iterator[None]:
+    """Restore the original numbers of these nodes on exit, with retries. If it ``waits``, they are ready then."""
     original_counts: Mapping[ScaledRole, int] = {role: scaler.get_replicas(role) for role in roles}
     try:
         yield
@@ -85,7 +87,7 @@ def restoring(scaler: Scaler, say: Say, timeout_s: float, roles: Sequence[Scaled
                     say(f"Restoring {show_count(replicas, role)} ...")
                     changed_roles.add(role)
                     scaler.set_replicas(role, replicas)
-            return all(scaler.is_ready(role) for role in changed_roles)
+            return not waits or all(scaler.is_ready(role) for role in changed_roles)
 
         wait_until(set_back, "the original numbers of nodes to be restored", timeout_s)
 

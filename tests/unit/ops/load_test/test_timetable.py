@@ -18,16 +18,16 @@ def list_names(validators: int) -> str:
 
 
 def test_validators_change_once_for_each_of_their_numbers() -> None:
-    assert list_names(4) == "2:4 4:4 6:4 6:4 4:4 2:4 2:4 4:4 6:4 6:1 6:1 6:1"
-    assert list_names(1).startswith("6:1 6:1 6:1 2:4 ")
+    assert list_names(4) == "2:4 4:4 4:4 2:4 2:4 4:4 4:1 4:1 4:1"
+    assert list_names(1).startswith("4:1 4:1 4:1 2:4 ")
 
 
-def test_the_default_plan_is_expected_to_end_within_a_quarter_of_an_hour() -> None:
+def test_the_default_plan_is_expected_to_end_within_ten_minutes() -> None:
     steps = [step for _, step in DEFAULT.list_sweep(4)]
     changes = [Activity.SUSPEND_BACKSTOP, Activity.RESTORE]
     timetable = Timetable(DEFAULT, USUAL_RELEASE_S, print)
     timetable.expect([*list_step_activities(LoadStep(trainers=4, validators=4), steps), *changes])
-    assert timetable.describe_time_left() == "about 12 minutes"
+    assert timetable.describe_time_left() == "about 7 minutes"
 
 
 def test_the_estimate_learns_and_the_parts_add_up() -> None:
