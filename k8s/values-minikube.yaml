@@ -1,6 +1,8 @@
 # What fits the smallest default of `minikube start`, which leaves a release 2,816 MiB and 1.2 CPUs. The chart's own
 # defaults have these sizes; `make up` adds Prometheus and Grafana.
 ratio: "2:2"
+trainers:
+  minIntervalMs: 0  # for make load
 ledgers:
   keepBlocks: 5000
 # minikube tells Kubernetes the memory of the whole host, so the scheduler would admit pods for which there is no room, and
@@ -11,4 +13,4 @@ extraObjects:
     kind: ResourceQuota
     metadata: {name: flobc-minikube}
     spec:
-      hard: {requests.memory: 3264Mi}
+      hard: {requests.memory: 3240Mi}

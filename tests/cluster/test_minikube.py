@@ -68,6 +68,7 @@ class TestTheCommandsOfTheGuide:
 
     def test_invalid_more_nodes_than_fit_are_refused_and_no_process_is_killed(self, shell: Shell) -> None:
         assert "exceeded quota: flobc-minikube" in shell.fail("scale", "TRAINERS=8")
+        shell.make("scale", "TRAINERS=2", "VALIDATORS=2")  # its Jobs find room
         assert shell.release.count_restarts() == 0
 
 

@@ -45,6 +45,7 @@ class KubernetesScaler:
         self._cluster = cluster
         self._namespace = namespace
         self._release = release
+        self._earlier_pods: dict[str, int] = {}
         self._missing_since_s: dict[str, float] = {}
 
     def get_replicas(self, role: ScaledRole) -> int:
@@ -116,6 +117,10 @@ class KubernetesScaler:
 
         name = stateful_sets.scaled.metadata.name
         pods = replicas // stateful_sets.nodes_per_pod - stateful_sets.group_pods
+        self._earlier_pods[name] = stateful_sets.scaled.spec.replicas
+        self._set_pods(name, pods)
+
+    def _set_pods(self, name: str, pods: int) -> None:
         with translating_errors(f"scale {name}"):
             self._cluster.apps.patch_namespaced_stateful_set_scale(
                 name, self._namespace, {"spec": {"replicas": pods}}, _request_timeout=TIMEOUT_S
@@ -134,7 +139,8 @@ class KubernetesScaler:
         """Return whether exactly the desired pods exist and all are ready.
 
         Raises:
-            UsageError: If the cluster refuses to create a pod, such as for a quota.
+            UsageError: If the cluster refuses to create a pod, such as for a quota. Trainers then get their earlier
+                number again.
         """
         stateful_sets = self._find(role)
         self._require_admission(role, stateful_sets.scaled)
@@ -155,6 +161,8 @@ class KubernetesScaler:
             return
         if refusal:
             del self._missing_since_s[name]
+            if name in self._earlier_pods:  # a full quota would also refuse the Jobs of every upgrade
+                self._set_pods(name, self._earlier_pods.pop(name))
             raise UsageError(
                 f"The cluster admits only {pods} of {workload.spec.replicas} {role} pods ({refusal}); scale to fewer, "
                 "or make room."

@@ -35,6 +35,8 @@ def _try_connection(address: str) -> None:
     url = urlsplit(address)
     try:
         socket.create_connection((url.hostname, url.port or 443), _CONNECT_S).close()
+    except ConnectionError:
+        return  # the API is restarting, so Kubernetes retries the Job; a policy would have dropped the packets
     except socket.gaierror as error:
         raise TransientError(
             f"no name server knows {url.hostname}; set networkPolicy.dnsPorts to the port at which their pods listen.",

@@ -1,6 +1,7 @@
 """A release generates its passwords and its certificate once, and each pod gets only those that it needs."""
 
 import json
+from unittest.mock import Mock
 
 import pytest
 
@@ -24,6 +25,11 @@ def run_secrets_job(api: Api, monkeypatch: pytest.MonkeyPatch) -> int:
 def test_invalid_a_job_that_cannot_reach_kubernetes_names_the_value_and_is_not_retried(monkeypatch, capsys) -> None:
     monkeypatch.setattr("flobc.ops.k8s_jobs.connection.PATIENCE_S", 0)
     monkeypatch.setenv("KUBERNETES_API", f"https://127.0.0.1:{find_free_port('127.0.0.1')}")
+    monkeypatch.setenv("NAMESPACE", "prod")
+    monkeypatch.setenv("APPLIED", "r1-flobc-scale")
+    assert run_job(["set-scale"]) == 1, "an API that restarts refuses connections, and is worth a retry"
+
+    monkeypatch.setattr("socket.create_connection", Mock(side_effect=TimeoutError))
     assert run_job(["set-scale"]) == 2
     assert "set networkPolicy.kubernetesPorts" in capsys.readouterr().err
 

@@ -60,6 +60,7 @@ def test_invalid_pods_that_a_quota_keeps_refusing_are_named(api, scaler, monkeyp
     monkeypatch.setattr("flobc.adapters.kubernetes.scaler.ADMISSION_S", 0)
     with pytest.raises(UsageError, match=r"admits only 6 of 8 trainer pods \(exceeded quota: small\)"):
         scaler.is_ready("trainer")
+    assert scaler.get_replicas("trainer") == 6
 
 
 def test_numbers_are_of_trainers_and_not_of_pods(api: KubeApi, scaler: KubernetesScaler) -> None:
