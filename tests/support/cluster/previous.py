@@ -9,6 +9,7 @@ from tests.support.cluster.cluster import load_images
 from tests.support.cluster.engine import ROOT, build_services, find_engine
 from tests.support.cluster.node import Node
 from tests.support.cluster.node_files import API_PORT
+from tests.support.images import IMAGES
 
 PREVIOUS_COMMIT = "c3d07e7d7"
 PREVIOUS_TAG = "previous"
@@ -23,7 +24,9 @@ def provide_previous_release(node: Node, source: Path) -> Path:
 
     chart = source / "charts" / "flobc"
     values = chart / "values.yaml"
-    values.write_text(values.read_text().replace("[443, 6443]", f"[443, {API_PORT}]"))  # as its users on minikube must
+    # The node has another port than that release expects, and only today's Redis.
+    text = values.read_text().replace("[443, 6443]", f"[443, {API_PORT}]")
+    values.write_text(text.replace("redis:8.2.2", IMAGES["redis"].image))
 
     engine = find_engine()
     assert engine is not None
