@@ -242,6 +242,11 @@ def is_served(root: Path) -> bool:
     return any(get_process(root, role, index).pid for role, index in load_plan(root).list_nodes() if role == "ledger")
 
 
+def shares_disk_with_kafka(root: Path) -> bool:
+    """Return whether a system's own Kafka is on its disk. Kafka gives that another size than ``df`` does."""
+    return (root / "kafka").exists() and (root / "kafka").stat().st_dev == root.stat().st_dev
+
+
 def list_processes(root: Path) -> dict[str, int | None]:
     """Return the process id of each service. The id is None if the service is not running."""
     plan = load_plan(root)

@@ -18,7 +18,7 @@ WIDTH = 640
 HEIGHT = 240
 TALL_HEIGHT = 380
 """The height of the overview's curve, which stands beside a list of trainers."""
-LEFT = 56
+LEFT = 72
 RIGHT = 12
 TOP = 12
 BOTTOM = 36

@@ -257,10 +257,13 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
     return replace(report, files=_build_inventory(folder, report))
 
 
-def require_unchanged(export: Path) -> None:
+def require_unchanged(export: Path) -> str | None:
     """Check that an export has the weights that its header certifies, without reading the blocks that led to it.
 
     A single file has no proof, so it is only compared with the manifest beside it, if there is one.
+
+    Returns:
+        A warning if there was nothing to compare the weights with.
 
     Raises:
         VerificationError: A weight or the encoding was changed, or nothing proves them.
@@ -272,7 +275,7 @@ def require_unchanged(export: Path) -> None:
         checked = _check_weights(folder, genesis)
         if checked.tensors is None:
             raise _build_unproven(checked.manifest["height"])
-        return
+        return None
 
     with suppress(OSError, ValueError, RecursionError, LookupError, TypeError, DataError):  # it is no manifest of this
         manifest_file = export.with_suffix(".json")
@@ -283,6 +286,8 @@ def require_unchanged(export: Path) -> None:
                 raise VerificationError(
                     manifest["height"], _RULE, f"{export.name} was changed after the export, by {manifest_file.name}."
                 )
+        return None
+    return f"The weights of {export.name} are not checked, because no manifest lies beside it; use the whole export."
 
 
 class _Weights(NamedTuple):

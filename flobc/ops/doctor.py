@@ -48,7 +48,7 @@ from flobc.analysis.recent_rounds import WINDOW
 from flobc.analysis.stalled_round import find_stalled_round
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
 from flobc.chain.block_checks import read_certified_state
-from flobc.chain.local_system_directory import is_system_directory, list_processes, load_plan
+from flobc.chain.local_system_directory import is_system_directory, list_processes, load_plan, shares_disk_with_kafka
 from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.readers import open_chain
 from flobc.chain.reconfiguration import describe_progress
@@ -251,7 +251,8 @@ def check_kafka(
     try:
         yield from _check_kafka_certificates(settings)
         yield from check_socket_buffers(read_socket_buffers(settings))
-        yield from (check_store(usage, root) for usage in list_volumes(settings))
+        if root is None or not shares_disk_with_kafka(root):
+            yield from (check_store(usage, root) for usage in list_volumes(settings))
     except FlobcError as error:  # the other brokers may serve the chain
         yield CheckResult("warning", "Kafka's brokers", f"one of them does not answer: {error}")
 
@@ -749,7 +750,7 @@ def learn_reconfigurations(addresses: tuple[str, ...], genesis: Genesis) -> Ligh
 
 
 def check_run(root: Path) -> Iterator[CheckResult]:
-    """Yield the notices of the run in a directory."""
+    """Yield the notices and the health of a run or a stopped system."""
     try:
         with closing(open_chain(root)) as reader:
             annotations = read_annotations(reader, root)
@@ -1013,6 +1014,11 @@ def examine(target: DoctorTarget) -> Iterator[CheckResult]:
         yield check_store(measure_disk(target.root), target.root)
         yield from check_keys(target.root)
         if is_system_directory(target.root):
+            if not any(list_processes(target.root).values()):  # each server would only time out
+                yield CheckResult("problem", "processes", "none runs.", f"flobc up --dir {target.root}")
+                yield from check_health_issues(target.root)
+                yield from check_run(target.root)
+                return
             yield from check_processes(target.root)
             yield from check_coverage(find_system_coverage(target.root), "run all trainers of the genesis")
             yield from check_health_issues(target.root)

@@ -21,6 +21,7 @@ from flobc.adapters.redis.stores import build_stores, get_prefix
 from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.errors import TransientError
+from flobc.ops.doctor import examine, find_target
 from flobc.ops.local.redis import start_redis
 from flobc.protocol.consensus.state_machine import fold_log
 from tests.support.system import TASK, TRAINERS, WholeSystem, running, whole_system
@@ -94,6 +95,9 @@ def test_a_system_is_ready_when_up_returns_and_continues_where_down_left_it(
     for address in (*system.plan.validators, *system.plan.ledgers):
         assert not is_serving(address)
     assert main(["verify", "--full", place, "--quiet"]) == 0  # from files alone
+    findings = {each.check: each for each in examine(find_target(system.root))}
+    assert [name for name, each in findings.items() if each.level == "problem"] == ["processes"]
+    assert findings["health"].message.startswith("Stopped.")
     with closing(open_chain(system.root)) as stopped:
         stored = StoredKeys(system.root / "redis", get_prefix(stopped.genesis))
         logged_height = max(step.after.height for step in fold_log(stopped.begin(), stopped.records()))

@@ -349,7 +349,8 @@ def evaluate(
     if root is not None and is_exported_model(root):
         if data is None or height is not None or task_name:
             raise UsageError(f"{root.name} is one exported model, so it needs --data and takes no --height or --task.")
-        require_unchanged(root)
+        if warning := require_unchanged(root):
+            console.warn(warning)
         results = evaluate_export(root, data, partition_by or "", _read_training(root))
         print_results(results.rows, results.notes, console, results.test_rows)
         return
@@ -521,7 +522,8 @@ def predict(model_file: Path, file: Path, out: Path | None, console: Console) ->
     from flobc.learning.tasks.predict import predict as run_model  # noqa: PLC0415 - loads torch
 
     require_unused(out)
-    require_unchanged(model_file)
+    if warning := require_unchanged(model_file):
+        console.warn(warning)
     predictions = run_model(model_file, file)
     if console.json:
         probabilities = predictions.probabilities

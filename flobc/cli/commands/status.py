@@ -17,7 +17,13 @@ from flobc.chain.annotations import Annotations
 from flobc.chain.block_checks import read_certified_block, read_newest_state
 from flobc.chain.influence_bounds import describe_influence
 from flobc.chain.liar_tolerance import describe_liar_tolerance
-from flobc.chain.local_system_directory import is_served, is_system_directory, list_processes, load_plan
+from flobc.chain.local_system_directory import (
+    is_served,
+    is_system_directory,
+    list_processes,
+    load_plan,
+    shares_disk_with_kafka,
+)
 from flobc.chain.offchain_metadata import find_last_height
 from flobc.chain.privacy_spent import describe_spending, read_spending
 from flobc.chain.run_directory import is_run_directory, load_settings
@@ -239,8 +245,7 @@ def find_attendance(reader: ChainReader) -> Attendance | None:
 def find_stores(root: Path) -> dict[str, UsageRecord]:
     """Return how full the stores of a system are. Its own Kafka has the figures of the disk that it shares."""
     records = find_records(root)
-    # Kafka counts a disk's reserved blocks as used, and `df` does not, so the one disk would have two sizes.
-    if "disk" in records and (root / "kafka").exists() and (root / "kafka").stat().st_dev == root.stat().st_dev:
+    if "disk" in records and shares_disk_with_kafka(root):
         records |= {store: records["disk"] for store in records if store.startswith("kafka")}
     return records
 

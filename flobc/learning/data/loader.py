@@ -63,6 +63,7 @@ from flobc.learning.data.image_folder import (
     list_visible,
     require_same_classes,
 )
+from flobc.learning.data.linked_ids import link_persons
 from flobc.learning.data.parquet_and_arrow import (
     build_table,
     has_pictures,
@@ -734,7 +735,13 @@ def _find_persons(
 
     others = [each for each in columns if each.name != column]
     is_named = bool(options.group_by) and column_by_name[column].why != IDENTIFIER
-    return find_persons(table, column, _list_contents(table, others, options), is_named=is_named)
+    persons = find_persons(table, column, _list_contents(table, others, options), is_named=is_named)
+    if is_named or options.split_by:  # the user has said what belongs together
+        return persons
+
+    keys = [each.to_unused(IDENTIFIER) if each.name == column else each for each in candidates]
+    numbers, linked_by = link_persons(table, keys, cohort.labels, persons.numbers)
+    return replace(persons, numbers=numbers, linked_by=linked_by)
 
 
 def _omit_trained_persons(division: _Division, persons: Indices) -> _Division:
@@ -1014,6 +1021,9 @@ def _divide_table(
         num_train, num_validation, num_test = (len(np.unique(persons.numbers[part])) for part in rows)
         sizes = f"{num_train} in training, {num_validation} in validation, {num_test} in the test"
         notes.append(f"each {persons.column} is in one part: {sizes}")
+    if persons.linked_by:
+        num_persons = persons.numbers.max() + 1
+        notes.append(f"persons that {' and '.join(persons.linked_by)} shows, each in one part: {num_persons}")
     if num_unidentified := persons.find_unidentified().sum():
         notes.append(f"rows without a {persons.column}, which only validate: {num_unidentified}")
     if persons.num_copies:

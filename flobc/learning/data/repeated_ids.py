@@ -165,6 +165,11 @@ def names_persons(name: str) -> bool:
     return _PERSON_NAME.fullmatch(split_words(name)) is not None
 
 
+def names_ids(name: str) -> bool:
+    """Return whether a column's name means persons, their names, or ids of anything."""
+    return names_persons(name) or _ID_OR_NAME.fullmatch(split_words(name)) is not None
+
+
 def _count_persons(table: Table, name: str, labels: npt.NDArray[Any]) -> int:
     """Return the number of ids in a column whose name means persons, or 0 if it holds something else."""
     ids = read_ids(table, name)

@@ -45,12 +45,14 @@ class TablePersons:
         column: The column of the ids, or an empty text.
         numbers: The person of each row, numbered from 0, of shape (N,).
         num_copies: How many rows repeat another one.
+        linked_by: The columns which show that several ids, or rows without one, are one person.
     """
 
     table: Table
     column: str
     numbers: Indices
     num_copies: int = 0
+    linked_by: Sequence[str] = ()
 
     def list_id_keys(self) -> list[str]:
         """Return a key for each row's id. It is empty for a row without one."""

@@ -126,7 +126,20 @@ def load_series():
 
 IDS = [f"P{person}" for person in VISITS]
 GAPPED_IDS = [each if row % 3 else "" for row, each in enumerate(IDS)]
+VISIT_IDS = [f"{each}-V{row % 3}" for row, each in enumerate(IDS)]
+ADMISSIONS = np.random.default_rng(2).permutation(1500)
+BIRTHS = np.datetime64("1930-01-01") + np.random.default_rng(3).integers(0, 25000, 500)[VISITS]
 LEAKS = {
+    "an id for each visit": lambda: load(write("t.csv", VISITS, 0.02, visit_id=VISIT_IDS)),
+    "an id with and without its prefix": lambda: load(
+        write("t.csv", VISITS, 0.02, patient=[("P", "P-", "")[row % 3] + each[1:] for row, each in enumerate(IDS)])
+    ),
+    "a new id for each admission, and a name that the user drops": lambda: load(
+        write("t.csv", VISITS, 0.02, patient_id=ADMISSIONS, surname=[f"Ann {each}" for each in IDS]), drop=("surname",)
+    ),
+    "a new id for each admission, and a date of birth": lambda: load(
+        write("t.csv", VISITS, 0.02, patient_id=ADMISSIONS, dob=BIRTHS), drop=("dob",)
+    ),
     "visits without their id": lambda: load(write("t.csv", VISITS, 0.02, patient=GAPPED_IDS)),
     "an id that the user drops": lambda: load(write("t.csv", VISITS, 0.02, subject=IDS), drop=("subject",)),
     "an id in three spellings": lambda: load(write_spellings()),
@@ -160,6 +173,30 @@ def test_a_division_of_single_rows_would_predict_them_and_tests_none_of_its_pers
     splits = load(table, division=Division(divides_rows=True), is_exact=True, drop=("patient",))
     assert recall(splits.train, splits.validation) == 1
     assert (len(splits.train), len(splits.test)) == (1200, 0)
+
+
+def test_strangers_with_one_birthday_or_one_ward_in_their_ids_stay_apart():
+    ids = [f"W{person % 40}-{person}" for person in EVERYONE]
+    table = write("t.csv", EVERYONE, patient_id=ids, born=BIRTHS[::3][EVERYONE % 100])
+    assert len(np.unique(np.concatenate(load_own(table, DataOptions("y")).persons))) == len(EVERYONE)
+
+
+def test_the_diagnosis_of_one_person_with_an_id_for_each_visit_is_not_encoded():
+    persons = np.concatenate([VISITS, np.zeros(30, int)])
+    visits = [f"P{person}-V{row}" for row, person in enumerate(persons)]
+    diagnoses = np.where(persons == 0, "kuru", np.where(persons % 2, "flu", "gout"))
+    encoding = load_own(write("t.csv", persons, 0.02, visit_id=visits, diagnosis=diagnoses), DataOptions("y")).encoding
+    assert "gout" in str(encoding)
+    assert "kuru" not in str(encoding)
+
+
+def test_a_file_without_its_manifest_is_not_checked_and_says_so(flobc):
+    write("t.csv", EVERYONE)
+    flobc(f"run t.csv --label y {SMALL} --rounds 1 --dir run")
+    flobc("model export run --out model.safetensors")
+    assert "not checked" not in flobc("model predict model.safetensors t.csv")
+    Path("model.json").unlink()
+    assert "The weights of model.safetensors are not checked" in flobc("model predict model.safetensors t.csv")
 
 
 def test_a_clean_table_is_divided_as_single_rows_are():
