@@ -48,7 +48,7 @@ def link_persons(
             if not _shares_labels(links, persons, labels):
                 continue
             joined = join_persons(persons, links)
-            if np.bincount(joined).max() <= max(_MAX_SHARE * len(table), np.bincount(persons).max()):
+            if np.bincount(joined).max() <= max(_MAX_SHARE * len(table), int(np.bincount(persons).max())):
                 persons = joined
                 linking.append(column.name)
     return persons, list(dict.fromkeys(linking))
