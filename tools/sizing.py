@@ -66,7 +66,11 @@ def compute_redis_traffic(chain: Deployment) -> float:
 
 
 def compute_kafka_memory(_: Deployment) -> float:
-    """Kafka's memory: 768 MiB for any chain. More memory helps as a disk cache."""
+    """Kafka's memory: 768 MiB for any chain. More memory helps as a disk cache.
+
+    The bundled broker holds at most 64 MiB of requests, which is 74 records of updates. While more arrive at once, all
+    further requests wait.
+    """
     return 768 * MIB
 
 

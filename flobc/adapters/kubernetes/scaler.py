@@ -1,6 +1,7 @@
 """Scales a Helm release and measures its CPU usage: the ports Scaler and UsageMeter for Kubernetes."""
 
 import json
+import re
 import shutil
 import statistics
 import subprocess
@@ -11,8 +12,6 @@ from dataclasses import dataclass
 from datetime import datetime
 from subprocess import PIPE
 from typing import Any
-
-from prometheus_client.parser import text_string_to_metric_families
 
 from flobc.adapters.kubernetes.client import COMPONENT, GROUP, INSTANCE, PARTY, TIMEOUT_S, Cluster, translating_errors
 from flobc.adapters.kubernetes.release import Release
@@ -253,6 +252,8 @@ def _is_ready(workload: Any) -> bool:
 
 
 _NANO = 1e-9
+_NODE_LIMIT = re.compile(r'(?m)^container_spec_cpu_(quota|period)\{[^}]*\bid="/"[^}]*\} (\S+)')
+"""The kubelet's two metrics with the limit of the root cgroup, which holds the whole node."""
 
 
 class PodMeter:
@@ -336,14 +337,8 @@ class PodMeter:
                 metrics = self._cluster.core.connect_get_node_proxy_with_path(
                     node, "metrics/cadvisor", _preload_content=False, _request_timeout=TIMEOUT_S
                 ).data
-            limit = {
-                sample.name: sample.value
-                for family in text_string_to_metric_families(metrics.decode())
-                for sample in family.samples
-                if sample.labels.get("id") == "/"  # the cgroup of the whole node
-            }
-            quota = limit.get("container_spec_cpu_quota")
-            self._cores[node] = min(capacity, quota / limit["container_spec_cpu_period"]) if quota else capacity
+            limit = {name: float(value) for name, value in _NODE_LIMIT.findall(metrics.decode())}
+            self._cores[node] = min(capacity, limit["quota"] / limit["period"]) if limit.get("quota") else capacity
         return self._cores[node]
 
 
