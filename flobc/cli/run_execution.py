@@ -56,7 +56,7 @@ from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import DataError, MissingExtraError, NotFoundError, UsageError
 from flobc.extras import require_extras
 from flobc.host.process_memory import keep_freed_memory, reduced_garbage_collection, release_freed_memory
-from flobc.learning.data.site_results import omit_small_sites
+from flobc.learning.data.site_results import omit_small_sites, withhold_rankings
 from flobc.learning.task_api.capabilities import ProcessTask, has_capability
 from flobc.learning.task_api.task import Task
 from flobc.preparation.genesis_builder import prepare_chain
@@ -150,9 +150,13 @@ def execute(
 
 def _build_public_tests(result: RunResult, alone: Sequence[Row]) -> SiteTests:
     """Return the results at each site that reports may show."""
-    together = omit_small_sites(result.site_tests, result.prepared.task, result.test_groups)
+    task, sites = result.prepared.task, result.test_groups
+    together = omit_small_sites(result.site_tests, task, sites)
     shown_sites = {row["site"] for row in together}
-    return build_site_tests(result.state.height, together, [row for row in alone if row["site"] in shown_sites])
+    both = (together, [row for row in alone if row["site"] in shown_sites])
+    return build_site_tests(
+        result.state.height, *(withhold_rankings(rows, task, result.test_set, sites) for rows in both)
+    )
 
 
 def train(plan: RunPlan, root: Path, moved: Path | None, console: Console) -> RunResult:

@@ -21,7 +21,7 @@ from flobc.chain.model_folder import BLOCKS, CARD, FORMAT, GENESIS, MANIFEST, VE
 from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.party_files import new_directory, require_new
-from flobc.learning.data.site_results import measure_all, omit_small_sites
+from flobc.learning.data.site_results import measure_all, omit_small_sites, withhold_rankings
 from flobc.learning.data.task_uri import ENCODING, format_encoding
 from flobc.learning.frameworks.tensor_files import compare_tensors, replace_tensors
 from flobc.learning.task_api.capabilities import ExplainedTask, ExportableTask, has_capability
@@ -176,7 +176,8 @@ def export_folder(
     if task is not None and isinstance(splits, Splits):
         validate_same_model(task, reader.genesis)
         total, *site_rows = measure_all(task, model, splits.test, splits.test_groups)
-        results = [total, *omit_small_sites(site_rows, task, splits.test_groups)]
+        shown = [total, *omit_small_sites(site_rows, task, splits.test_groups)]
+        results = withhold_rankings(shown, task, splits.test, splits.test_groups)
 
     with new_directory(out) as temporary_folder:
         if task is not None and has_capability(task, ExportableTask):

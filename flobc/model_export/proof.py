@@ -326,6 +326,8 @@ def _breaking(height: int) -> Iterator[None]:
         raise
     except (UsageError, OSError) as error:
         problem = str(error).partition(";")[0]  # without the advice that follows the semicolon
+        if isinstance(error, OSError) and error.filename:
+            problem = f"{Path(error.filename).name} cannot be read ({error.strerror})"
         raise VerificationError(height, _RULE, f"{problem}.") from error
 
 

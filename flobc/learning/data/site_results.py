@@ -13,7 +13,7 @@ from flobc.learning.data.disclosure import FEWEST_PERSONS
 from flobc.learning.data.division import TEST, DividingTask
 from flobc.learning.data.partitioning import list_members
 from flobc.learning.task_api.calls import is_stateful, measure
-from flobc.learning.task_api.capabilities import SegmentingTask, has_capability, has_members
+from flobc.learning.task_api.capabilities import PartitionedTask, SegmentingTask, has_capability, has_members
 from flobc.learning.task_api.task import Examples, Indices, Splits, Task, TrainSettings, Vector
 
 ALONE_FACTOR = 3
@@ -21,6 +21,7 @@ ALONE_FACTOR = 3
 
 The default server optimiser makes a chain's steps 2.8 times as long.
 """
+_OF_ALL_PERSONS = ("site", "examples", "loss", "accuracy")
 _SHOWN_MASKS = 6
 """This many rows of pictures fill a page."""
 
@@ -101,6 +102,28 @@ def omit_small_sites(
         if sizes[site] < FEWEST_PERSONS or 0 < num_omitted < FEWEST_PERSONS:
             num_omitted += sizes.pop(site)
     return [row for row in rows if row["site"] in sizes]
+
+
+def withhold_rankings(
+    rows: Sequence[dict[str, Any]], task: Task, test: Examples | None, sites: npt.NDArray[np.str_] | None
+) -> list[dict[str, Any]]:
+    """Return the rows of :func:`measure_all` without the metrics that describe too few persons with an outcome.
+
+    With one event, the AUC is the rank of that person's risk. Loss and accuracy are means over all persons, and stay.
+    """
+    labels = None if test is None or has_capability(task, PartitionedTask) else np.asarray(test.labels)
+    if labels is None or labels.ndim != 1 or labels.dtype.kind not in "iub" or not np.isin(labels, (0, 1)).all():
+        return list(rows)
+    persons = task.get_division().persons if has_members(task, DividingTask) else ()
+    tested = persons[TEST] if persons else np.arange(len(labels))
+
+    def withhold(row: dict[str, Any]) -> dict[str, Any]:
+        is_there = sites == row["site"] if sites is not None and row["site"] in sites else True
+        if all(len(np.unique(tested[is_there & (labels == outcome)])) >= FEWEST_PERSONS for outcome in (0, 1)):
+            return row
+        return {name: value if name in _OF_ALL_PERSONS else math.nan for name, value in row.items()}
+
+    return list(map(withhold, rows))
 
 
 def measure_scripts(task: Task, vector: Vector, nodes: Examples) -> list[dict[str, Any]]:

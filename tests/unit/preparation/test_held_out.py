@@ -17,7 +17,7 @@ from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import DataError
 from flobc.learning.data.division import Division
 from flobc.learning.data.loader import DataOptions, load_own
-from flobc.learning.data.site_results import omit_small_sites
+from flobc.learning.data.site_results import omit_small_sites, withhold_rankings
 from flobc.learning.data.task_uri import format_encoding
 from flobc.learning.task_api.task import DataSource, compute_tensor_digest
 from flobc.learning.tasks import get_task
@@ -364,6 +364,14 @@ def test_a_visit_without_its_patient_only_validates():
     splits = load(write("t.csv", VISITS, 0.02, patient=GAPPED_IDS))
     assert len(splits.train) % 2 == len(splits.test) % 2 == 0
     assert len(splits.validation) >= GAPPED_IDS.count("")
+
+
+def test_a_site_with_four_events_has_no_auc():
+    labels, sites = np.repeat([1, 0, 1, 0], [4, 16, 5, 15]), np.repeat(["a", "b"], 20)
+    rows = [{"site": site, "examples": 20, "loss": 0.5, "roc_auc": 0.7} for site in ("all", "a", "b")]
+    shown = withhold_rankings(rows, object(), Examples(np.zeros((40, 1)), labels), sites)
+    assert [row["roc_auc"] for row in shown] == pytest.approx([0.7, np.nan, 0.7], nan_ok=True)
+    assert [row["loss"] for row in shown] == [0.5] * 3
 
 
 def test_invalid_class_of_few_persons():
