@@ -21,7 +21,8 @@ from bench.private_fine_tuning import measure
 from bench.support.machine import format_machine, get_machine
 from examples.tutorial_data import write_table
 from flobc import run
-from flobc.learning.data.loader import DataOptions, load_own
+from flobc.learning.data.loaded_data import DataOptions
+from flobc.learning.data.loader import load_own
 from flobc.learning.data.task_uri import TaskUri
 from flobc.learning.tasks import get_task
 from flobc.preparation.data_shards import find_source

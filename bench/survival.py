@@ -17,7 +17,8 @@ from pathlib import Path
 
 from flobc.cli.main import main as run_command
 from flobc.learning.data.csv_tables import write_table
-from flobc.learning.data.loader import DataOptions, load_own
+from flobc.learning.data.loaded_data import DataOptions
+from flobc.learning.data.loader import load_own
 
 PREPARE = """
 library(survival)

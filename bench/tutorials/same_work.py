@@ -10,9 +10,9 @@ import torch
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.learning.data.csv_tables import join_tables
+from flobc.learning.data.data_files import list_files
 from flobc.learning.data.division import divide
 from flobc.learning.data.image_folder import list_folder
-from flobc.learning.data.loader import list_files
 from flobc.learning.data.parquet_and_arrow import read_any_table
 from flobc.learning.data.partitioning import assign_indices, parse_scheme
 from flobc.learning.data.table_encoding import TableEncoding, recognise_label

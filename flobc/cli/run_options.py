@@ -16,7 +16,9 @@ from flobc.cli.shared_options import NAME, PATH
 from flobc.config.parameters import OPTIONS, PARAMETERS, Given, Parameter, list_options
 from flobc.config.value_types import NO_TRAINERS, accept_plain, expand_path, text
 from flobc.errors import UsageError
-from flobc.learning.data.loader import TABLES, DataOptions, count_groups, list_chat_files
+from flobc.learning.data.data_files import TABLES, list_chat_files
+from flobc.learning.data.loaded_data import DataOptions
+from flobc.learning.data.loader import count_groups
 from flobc.learning.data.partitioning import BY_SITE
 from flobc.learning.data.task_uri import CHAT_FILE, CHAT_KIND, IMAGE_MODELS, TUNINGS, TaskUri, is_pretrained
 from flobc.learning.tasks import shipped_names

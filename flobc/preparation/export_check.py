@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 from flobc.errors import UsageError
+from flobc.learning.data.data_files import read_tables
 from flobc.learning.data.disclosure import FEWEST_PERSONS, Persons, identify_persons, is_listed_from, list_revealing
 from flobc.learning.data.eligibility import select_eligible
-from flobc.learning.data.loader import read_tables
 from flobc.learning.data.repeated_ids import names_persons, recognise_id
 from flobc.learning.data.table_encoding import FORMAT, TableEncoding, drop_unlabelled, read_encoding
 from flobc.learning.data.task_uri import PREFIX, TaskUri, parse_data_name, resolve

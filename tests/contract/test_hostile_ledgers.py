@@ -21,7 +21,8 @@ from flobc.chain.block_checks import read_certified_state
 from flobc.chain.readers.remote_ledgers import LedgerReader
 from flobc.errors import DataError, TransientError, VerificationError
 from flobc.node.light_follower import LightFollower
-from flobc.ops.doctor import check_health_issues, fetch_study
+from flobc.ops.doctor.local_system import check_health_issues
+from flobc.ops.doctor.target import fetch_study
 from flobc.ports.telemetry import Meter, PeerFault, PeerReports
 from flobc.protocol.blocks import Block
 from flobc.protocol.messages import compute_update_id

@@ -16,7 +16,7 @@ from flobc.adapters.redis.settings import RedisSettings
 from flobc.adapters.redis.stored_keys import StoredKeys
 from flobc.adapters.redis.stores import RedisBlocks, RedisModels
 from flobc.errors import FlobcError, StoreFullError, TransientError, UsageError
-from flobc.ops.doctor import check_redis_settings
+from flobc.ops.doctor.redis import check_redis_settings
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.redis import start_redis
 from tests.contract.conftest import CHUNK_SIZE, GENESIS_HEAD, name_model

@@ -16,7 +16,8 @@ from flobc.chain.offchain_metadata import find_annotations, load_sites
 from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.explorer.state import Explorer
-from flobc.learning.data.loader import DataOptions, load_own
+from flobc.learning.data.loaded_data import DataOptions
+from flobc.learning.data.loader import load_own
 from flobc.learning.tasks.predict import predict
 from tests.support.pretrained import write_stripes
 from tests.support.waiting import wait_until

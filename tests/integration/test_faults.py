@@ -16,7 +16,7 @@ import pytest
 from flobc.adapters.redis.client import RedisClient
 from flobc.adapters.redis.settings import RedisSettings
 from flobc.adapters.redis.stores import build_stores, get_prefix
-from flobc.ops.doctor import check_health_issues
+from flobc.ops.doctor.local_system import check_health_issues
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.messages import Seal, UpdateHeader, compute_update_id

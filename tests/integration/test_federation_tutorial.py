@@ -15,7 +15,8 @@ from bench.tutorials.pages import ROOT, list_commands
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic
 from flobc.chain.readers.kafka_log_and_payloads import read_topic
 from flobc.cli.main import main
-from flobc.learning.data.loader import DataOptions, load_own
+from flobc.learning.data.loaded_data import DataOptions
+from flobc.learning.data.loader import load_own
 from flobc.learning.tasks.exported_model import ExportedModel
 from flobc.studies.results.rounding import count_decimals
 from flobc.studies.site.study_export import verify_export

@@ -15,7 +15,8 @@ from flobc.chain.run_directory import load_genesis
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import FlobcError
 from flobc.learning.tasks import get_task
-from flobc.ops.doctor import check_kafka, check_redis
+from flobc.ops.doctor.kafka import check_kafka
+from flobc.ops.doctor.redis import check_redis
 from flobc.ops.local.system import create_system
 from flobc.ops.sizing import ENTRY_BYTES, Deployment, compute_block_bytes, compute_log_bytes, compute_state_bytes
 from flobc.ports.topics import get_topic_names

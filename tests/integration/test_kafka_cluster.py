@@ -14,7 +14,7 @@ from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis
 from flobc.chain.verification import verify_chain
 from flobc.errors import TransientError
-from flobc.ops.doctor import check_copies, check_kafka
+from flobc.ops.doctor.kafka import check_copies, check_kafka
 from flobc.ops.polling import wait_until
 from flobc.ports.topics import get_topic_names
 from flobc.runtime.event_loop import UPDATE_PARTITIONS

@@ -19,7 +19,9 @@ from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, ensure_topic, get_version
 from flobc.chain.run_directory import load_genesis
 from flobc.errors import TransientError, UsageError
-from flobc.ops.doctor import check_health_issues, check_kafka, check_redis
+from flobc.ops.doctor.kafka import check_kafka
+from flobc.ops.doctor.local_system import check_health_issues
+from flobc.ops.doctor.redis import check_redis
 from flobc.ports.topics import get_topic_names
 from flobc.runtime.settings import find_kafka
 from tests.support.certificates import build_authority

@@ -17,7 +17,7 @@ from flobc.adapters.redis.stores import build_stores, get_prefix
 from flobc.chain.model_history import ModelHistory
 from flobc.chain.run_directory import load_genesis
 from flobc.errors import TransientError, UsageError
-from flobc.ops.doctor import check_redis
+from flobc.ops.doctor.redis import check_redis
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.polling import wait_until
 from flobc.protocol.blocks import Block

@@ -13,7 +13,7 @@ from flobc.adapters.redis.settings import RedisSettings
 from flobc.adapters.redis.stores import RedisModels, RedisStates
 from flobc.errors import FlobcError, UsageError
 from flobc.learning.task_api.model_digest import compute_model_digest
-from flobc.ops.doctor import check_redis
+from flobc.ops.doctor.redis import check_redis
 from flobc.protocol.consensus.state import compute_state_digest
 from tests.support.certificates import build_authority, build_tls
 from tests.support.secure_redis import SecureRedis, start_secure_redis

@@ -19,7 +19,7 @@ from flobc.cli.main import EXIT_STOPPED, EXIT_USAGE, EXIT_VERIFICATION, main
 from flobc.errors import DataError, TransientError
 from flobc.learning.frameworks.thread_limits import prepare_worker
 from flobc.learning.tasks import get_task
-from flobc.ops.doctor import check_grpc_certificates
+from flobc.ops.doctor.certificates import check_grpc_certificates
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.system import create_system
 from flobc.protocol.genesis import get_chain_id

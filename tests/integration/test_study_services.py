@@ -18,7 +18,7 @@ from flobc.ops.local.free_ports import find_free_port
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import resolve
 from flobc.protocol.encoding import encode
-from flobc.studies.rules.consent import derive_node_seed
+from flobc.studies.rules.site_state import derive_node_seed
 from tests.support.costs import count_system
 from tests.support.studies import FEDERATION, KEYS
 from tests.support.study_chain import CONSENTED, ROUNDS, start_study

@@ -21,7 +21,8 @@ from flobc.adapters.redis.stores import build_stores, get_prefix
 from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.errors import TransientError
-from flobc.ops.doctor import examine, find_target
+from flobc.ops.doctor.examination import examine
+from flobc.ops.doctor.target import find_target
 from flobc.ops.local.redis import start_redis
 from flobc.protocol.consensus.state_machine import fold_log
 from tests.support.system import TASK, TRAINERS, WholeSystem, running, whole_system

@@ -10,14 +10,9 @@ from hypothesis import strategies as st
 from flobc.errors import DataError
 from flobc.protocol.encoding import encode, tagged
 from flobc.studies.rules.board import apply_record, build_board, conclude_proposal
-from flobc.studies.rules.consent import (
-    SiteState,
-    apply_board,
-    approve,
-    decline,
-    list_running,
-    list_unpublished,
-)
+from flobc.studies.rules.consent import apply_board, approve, decline
+from flobc.studies.rules.site_state import SiteState, list_running
+from flobc.studies.rules.unpublished_records import list_unpublished
 from flobc.study_proof.federation import (
     approve_version,
     build_next_version,

@@ -15,7 +15,8 @@ import pytest
 from flobc.learning.task_api.train_settings import TrainSettings, decode_train_settings, encode_train_settings
 from flobc.protocol.trust import Standing, compute_weights
 from flobc.studies.rules.board import build_board, build_start
-from flobc.studies.rules.consent import apply_board, list_unpublished, settle
+from flobc.studies.rules.consent import apply_board, settle
+from flobc.studies.rules.unpublished_records import list_unpublished
 from flobc.study_proof.records import Consent, Status
 from tests.support.dialogue import identity
 from tests.support.masked_studies import build_masked_proposal

@@ -41,8 +41,8 @@ from flobc.protocol.versions import PROTOCOL_VERSION, find_protocol_release
 from flobc.research.simulation.engine import EngineDeps, SimulationEngine
 from flobc.research.simulation.runner import open_stores
 from flobc.studies.rules.checks import SiteMeasurement
-from flobc.studies.rules.consent import derive_node_seed
 from flobc.studies.rules.reports import OutcomeProof
+from flobc.studies.rules.site_state import derive_node_seed
 from flobc.studies.site.directory import create_site
 from flobc.studies.site.study_folder import MEASUREMENT, RESULT
 from flobc.study_proof.documents import encode_document

@@ -16,8 +16,10 @@ from flobc.protocol.sync_schemes import SyncParams
 from flobc.studies.results.figures import Flow, SiteFigures
 from flobc.studies.rules.board import apply_record, build_board, conclude_proposal
 from flobc.studies.rules.checks import Check
-from flobc.studies.rules.consent import Site, SiteState, apply_board, approve, list_unpublished
+from flobc.studies.rules.consent import apply_board, approve
 from flobc.studies.rules.policy import parse_policy
+from flobc.studies.rules.site_state import Site, SiteState
+from flobc.studies.rules.unpublished_records import list_unpublished
 from flobc.study_proof.documents import decode_document, encode_document
 from flobc.study_proof.federation import build_card, build_federation_file
 from flobc.study_proof.records import Proposal, sign_record

@@ -14,7 +14,7 @@ from flobc.protocol.identity import Identity
 from flobc.research.simulation.engine import EngineDeps, SimulationEngine
 from flobc.research.simulation.runner import open_stores
 from flobc.runtime.study_guard import ServiceChain
-from flobc.studies.rules.consent import derive_node_seed
+from flobc.studies.rules.site_state import derive_node_seed
 from flobc.study_proof.documents import encode_document
 from tests.support.small_chain import build_task
 from tests.support.studies import CODE, KEYS, NAMES, Sites, build_proposal

@@ -21,7 +21,7 @@ _COMMAND_MODULES = (
     "flobc.cli.run_execution",
     "flobc.cli.study_proposal",
     "flobc.learning.tasks.own_data",
-    "flobc.ops.doctor",
+    "flobc.ops.doctor.examination",
     "flobc.studies.results.tables",
     "flobc.studies.site.study_export",
     "numba",

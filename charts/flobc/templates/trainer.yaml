@@ -56,7 +56,7 @@ spec:
           image: {{ include "flobc.image" $ids | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           {{- $isExperiment := include "flobc.describeExperiment" $set.group }}
-          command: {{ include "flobc.codeCommand" (merge (dict "program" (and $isExperiment "flobc.ops.experimental_trainer")) $ids) }}
+          command: {{ include "flobc.codeCommand" (merge (dict "program" (and $isExperiment "flobc_trainer.experimental")) $ids) }}
           env:
             {{- include "flobc.learnerSettings" $ids | nindent 12 }}
             {{- $shards := include "flobc.trainersOwnData" . | empty | ternary .Values.data.shards 1 | int }}

@@ -26,14 +26,18 @@ from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS
 from flobc.config.value_types import expand_path, text, whole
 from flobc.errors import UsageError
+from flobc.learning.data.chat_loading import split_chats
 from flobc.learning.data.column_statistics import compute_statistics, merge_statistics
+from flobc.learning.data.data_files import TABLES, describe_left_out
 from flobc.learning.data.disclosure import FEWEST_PERSONS, Persons, list_rare_classes, require_frequent_codes
 from flobc.learning.data.download import SOURCES, fetch_data_set
-from flobc.learning.data.loader import TABLES, DataOptions, describe_left_out, load_own, split_chats, split_table
+from flobc.learning.data.loaded_data import DataOptions
+from flobc.learning.data.loader import load_own
 from flobc.learning.data.mnist_files import find_image_set
 from flobc.learning.data.partitioning import parse_scheme
 from flobc.learning.data.party_files import MANIFEST_NAME, read_examples, split_to_directory
 from flobc.learning.data.table_encoding import TableEncoding, read_encoding
+from flobc.learning.data.table_splitting import split_table
 from flobc.learning.data.task_uri import CHAT_FILE
 from flobc.learning.task_api.task import DataSource, Examples
 from flobc.learning.tasks import get_task

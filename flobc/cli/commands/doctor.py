@@ -16,7 +16,9 @@ from flobc.cli.shared_options import DIR, genesis_option, kafka_option, ledger_o
 from flobc.cli.site_location import SiteLocation
 from flobc.config.value_types import whole
 from flobc.errors import UsageError
-from flobc.ops.doctor import CheckResult, DoctorTarget, examine, find_target
+from flobc.ops.doctor.examination import examine
+from flobc.ops.doctor.findings import CheckResult
+from flobc.ops.doctor.target import DoctorTarget, find_target
 from flobc.runtime.settings import split_addresses
 from flobc.studies.site.directory import SECRETS
 from flobc.studies.site.doctor_checks import examine_site
@@ -87,7 +89,7 @@ def _print_findings(results: Iterable[CheckResult], console: Console) -> None:
 
 
 def _examine_release(release: ReleaseLocation, rounds: int | None) -> Iterable[CheckResult]:
-    from flobc.ops.release_doctor import check_site_pod, examine_release  # noqa: PLC0415 - optional package
+    from flobc.ops.doctor.release import check_site_pod, examine_release  # noqa: PLC0415 - optional package
 
     if not release.is_site:
         return examine_release(release.deployed, rounds)

@@ -18,7 +18,9 @@ from flobc.errors import DataError, ProtocolError, UsageError
 from flobc.extras import require_extras
 from flobc.host.documents import read_document
 from flobc.learning.data.chats import CHATS, Chat
-from flobc.learning.data.loader import build_data_options, build_splits, describe_left_out, load_own
+from flobc.learning.data.data_files import describe_left_out
+from flobc.learning.data.loaded_data import build_data_options, build_splits
+from flobc.learning.data.loader import load_own
 from flobc.learning.data.task_uri import ALL_WEIGHTS, ENCODING, TUNINGS, TaskUri, Tuning, parse_tuning, resolve
 from flobc.learning.frameworks.chat_templates import encode_chats, encode_question
 from flobc.learning.frameworks.huggingface import ADAPTER_TUNING, FINE_TUNING, Checkpoint, add_adapter

@@ -10,18 +10,14 @@ import numpy.typing as npt
 from torch import nn
 
 from flobc.errors import DataError
+from flobc.learning.data.array_loading import number_classes
 from flobc.learning.data.chats import CHATS, read_chats, read_field
+from flobc.learning.data.data_files import describe_left_out, list_chat_files, read_tables
 from flobc.learning.data.image_folder import list_folder, list_image_warnings
-from flobc.learning.data.loader import (
-    describe_left_out,
-    list_chat_files,
-    number_classes,
-    read_tables,
-    shuffle_for_survival,
-)
 from flobc.learning.data.schema_checks import compare_with_schema, describe_suspected_codes
 from flobc.learning.data.site_results import measure_all
 from flobc.learning.data.table_encoding import FORMAT, drop_unlabelled, read_encoding
+from flobc.learning.data.table_loading import shuffle_for_survival
 from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.task_api.task import Examples, Splits, concatenate
 from flobc.learning.tasks.chat_tuning import ExportedChatModel

@@ -21,19 +21,12 @@ from torch import nn
 
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.chats import CHATS
+from flobc.learning.data.data_files import TABLES, describe_left_out
 from flobc.learning.data.division import Division
-from flobc.learning.data.loader import (
-    TABLES,
-    UNBALANCED,
-    DataOptions,
-    LoadedData,
-    TableRows,
-    build_data_options,
-    describe_left_out,
-    find_most_frequent,
-    load_own,
-    read_schema,
-)
+from flobc.learning.data.loaded_data import DataOptions, LoadedData, TableRows, build_data_options
+from flobc.learning.data.loader import load_own
+from flobc.learning.data.schema_files import read_schema
+from flobc.learning.data.table_description import UNBALANCED, find_most_frequent
 from flobc.learning.data.table_encoding import read_encoding
 from flobc.learning.data.task_uri import (
     CHAT_KIND,

@@ -9,8 +9,8 @@ import torch
 
 from flobc.errors import DataError
 from flobc.learning.data.chats import CHATS, read_chats
+from flobc.learning.data.data_files import describe_left_out, list_chat_files, read_tables
 from flobc.learning.data.image_folder import ImageFile, is_picture, list_image_warnings
-from flobc.learning.data.loader import describe_left_out, list_chat_files, read_tables
 from flobc.learning.data.schema_checks import compare_with_schema, describe_suspected_codes
 from flobc.learning.data.table_encoding import FORMAT, TableEncoding, read_encoding
 from flobc.learning.tasks.chat_tuning import ExportedChatModel

@@ -18,9 +18,11 @@ import torch
 from torch.nn import functional
 
 from flobc.errors import UsageError
+from flobc.learning.data.data_files import list_files
 from flobc.learning.data.disclosure import is_derived_from, is_protected_fit
 from flobc.learning.data.division import TRAIN, Division, KnownParts
-from flobc.learning.data.loader import LoadedData, build_data_options, list_files, load_own
+from flobc.learning.data.loaded_data import LoadedData, build_data_options
+from flobc.learning.data.loader import load_own
 from flobc.learning.data.table_encoding import is_fitted_to, read_encoding
 from flobc.learning.data.task_uri import TaskUri, has_time, list_classes
 from flobc.learning.frameworks.pytorch.batches import EVALUATION_BATCH

@@ -99,7 +99,7 @@ from flobc.text.formatting import show_count
 logger = logging.getLogger(__name__)
 
 LEARNERS = ("trainer", "validator")
-EXPERIMENTAL_TRAINER = "flobc.ops.experimental_trainer"
+EXPERIMENTAL_TRAINER = "flobc_trainer.experimental"
 START_S = 120.0
 RECORD_S = 3.0
 INVITATION = "invitation"

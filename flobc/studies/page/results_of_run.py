@@ -12,7 +12,7 @@ from flobc.chain.certified_models import read_model
 from flobc.chain.first_model import starts_from_model
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.disclosure import FEWEST_PERSONS, protect_encoding
-from flobc.learning.data.loader import TableRows
+from flobc.learning.data.loaded_data import TableRows
 from flobc.learning.data.table_encoding import read_encoding
 from flobc.preparation.data_shards import list_left_out
 from flobc.research.simulation.run_result import RunResult

@@ -12,7 +12,8 @@ import numpy as np
 from flobc.errors import DataError
 from flobc.learning.data.chats import CHATS
 from flobc.learning.data.disclosure import count_needed_for_mean
-from flobc.learning.data.loader import TableRows, build_data_options, load_own
+from flobc.learning.data.loaded_data import TableRows, build_data_options
+from flobc.learning.data.loader import load_own
 from flobc.learning.data.site_results import train_alone
 from flobc.learning.data.table_encoding import TableEncoding, read_encoding
 from flobc.learning.data.task_uri import TaskUri, has_time, list_classes, resolve

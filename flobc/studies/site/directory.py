@@ -30,9 +30,9 @@ from flobc.learning.data.party_files import new_directory, require_new
 from flobc.ports.sites import QUEUES
 from flobc.protocol.identity import SEED_BYTES, Identity
 from flobc.protocol.versions import is_unknown, require_current_protocol
-from flobc.studies.rules.consent import Participation, SiteState
 from flobc.studies.rules.masked_sums import build_sum_terms
 from flobc.studies.rules.policy import SitePolicy, parse_policy
+from flobc.studies.rules.site_state import Participation, SiteState
 from flobc.study_proof.documents import decode_document, encode_document, explaining, validate_names
 from flobc.study_proof.federation import Card, FederationFile, build_card, create_certificate, create_tls_key
 from flobc.study_proof.records import Proposal, decode_body

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from flobc.node.log_monitor import ENDED
 from flobc.ops.continuation import describe_study_continuation
-from flobc.ops.doctor import CheckResult
+from flobc.ops.doctor.findings import CheckResult
 from flobc.studies.rules.board import MAX_REFUSALS
 from flobc.studies.rules.presence import MemberPresence
 from flobc.studies.site.dataset_sizes import compare_with_data

@@ -16,22 +16,15 @@ from flobc.protocol.versions import PROTOCOL_VERSION, is_current_protocol
 from flobc.studies.results.figures import SiteFigures, parse_figures
 from flobc.studies.rules.board import Board, BoardStudy
 from flobc.studies.rules.checks import Finding, SiteMeasurement
-from flobc.studies.rules.consent import (
-    Participation,
-    Site,
-    SiteState,
-    Wait,
-    compute_spent,
-    compute_spent_with,
-    find_conflicts,
-    list_pauses,
-    list_trainings,
-)
+from flobc.studies.rules.consent import Wait
 from flobc.studies.rules.differencing import describe_cohort
 from flobc.studies.rules.disclosure import Exposure, build_report
 from flobc.studies.rules.first_fits import asks_for_fit, release_fit
 from flobc.studies.rules.presence import MemberPresence
+from flobc.studies.rules.privacy_account import compute_spent, compute_spent_with, find_conflicts
 from flobc.studies.rules.reports import Outcome
+from flobc.studies.rules.site_state import Participation, Site, SiteState, list_trainings
+from flobc.studies.rules.standing_consent import list_pauses
 from flobc.studies.site.study_folder import Progress
 from flobc.study_proof.federation import FederationFile, FederationVersion
 from flobc.study_proof.proof import read_proof

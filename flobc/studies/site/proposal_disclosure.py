@@ -22,6 +22,7 @@ from pathlib import Path
 
 from flobc.errors import DataError, UsageError, describe_origin
 from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.data_files import read_tables
 from flobc.learning.data.disclosure import (
     FEWEST_PERSONS,
     is_derived_from,
@@ -31,15 +32,9 @@ from flobc.learning.data.disclosure import (
     require_frequent_codes,
 )
 from flobc.learning.data.eligibility import select_eligible
-from flobc.learning.data.loader import (
-    DataOptions,
-    LoadedData,
-    build_data_options,
-    load_own,
-    read_schema,
-    read_tables,
-    require_same_outcome,
-)
+from flobc.learning.data.loaded_data import DataOptions, LoadedData, build_data_options
+from flobc.learning.data.loader import load_own
+from flobc.learning.data.schema_files import read_schema, require_same_outcome
 from flobc.learning.data.table_encoding import TableEncoding, drop_unlabelled, read_encoding
 from flobc.learning.data.task_uri import TaskUri, require_private_encoding
 from flobc.studies.site.overview import DatasetView

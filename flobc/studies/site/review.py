@@ -36,11 +36,12 @@ from flobc.protocol.params import PICO, ChainParams, set_known_to_differ
 from flobc.protocol.quorum import get_fault_tolerance
 from flobc.protocol.update_protection import ENCRYPTED, MASKED, get_protection
 from flobc.protocol.versions import is_current_protocol, name_source
-from flobc.studies.rules.consent import MAX_MEASURED_MODELS, compute_trainer_budget
 from flobc.studies.rules.first_fits import STEP_PERCENT
 from flobc.studies.rules.masked_sums import list_variations
 from flobc.studies.rules.policy import FEWEST_EXAMPLES, MEAN, has_unusual_codes
+from flobc.studies.rules.privacy_account import compute_trainer_budget
 from flobc.studies.rules.recomputing import count_update_bytes
+from flobc.studies.rules.standing_consent import MAX_MEASURED_MODELS
 from flobc.studies.site.common_examples import read_common_examples
 from flobc.studies.site.dataset_sizes import compare_with_claims, show_shares
 from flobc.studies.site.overview import DatasetView, Overview, StudyView, name_common_examples

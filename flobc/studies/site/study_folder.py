@@ -34,7 +34,8 @@ from flobc.learning.task_api import common_examples
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import get_chain_id
 from flobc.studies.rules.checks import SiteMeasurement
-from flobc.studies.rules.consent import compute_trainer_budget, derive_node_seed
+from flobc.studies.rules.privacy_account import compute_trainer_budget
+from flobc.studies.rules.site_state import derive_node_seed
 from flobc.studies.site.delivered_files import verify_result
 from flobc.studies.site.directory import SiteSecrets
 from flobc.studies.site.job_folder import MAX_FIGURES_BYTES

@@ -17,11 +17,12 @@ from flobc.learning.data.column_encoding import (
     recognise_kind,
 )
 from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.data_files import describe_left_out, read_tables
 from flobc.learning.data.disclosure import Persons, identify_persons, winsorise
 from flobc.learning.data.eligibility import select_eligible
-from flobc.learning.data.loader import describe_left_out, read_schema, read_tables
 from flobc.learning.data.repeated_ids import find_person_column
 from flobc.learning.data.schema_checks import compare_with_schema, describe_suspected_code, find_suspected_codes
+from flobc.learning.data.schema_files import read_schema
 from flobc.learning.data.table_encoding import Label, TableEncoding, drop_unlabelled
 from flobc.learning.data.task_uri import TaskUri, parse_criterion
 from flobc.studies.results.discrete_inputs import MOST_DISCRETE_VALUES

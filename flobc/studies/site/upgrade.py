@@ -5,7 +5,7 @@ from contextlib import suppress
 
 from flobc.errors import DataError, OldVersionError
 from flobc.protocol.versions import describe_protocol, is_current_protocol
-from flobc.studies.rules.consent import SiteState
+from flobc.studies.rules.site_state import SiteState
 from flobc.studies.site.requests import Decline, decode_request
 
 

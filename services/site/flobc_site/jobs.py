@@ -11,10 +11,11 @@ from flobc.errors import FlobcError
 from flobc.ports.sites import Assignment, Runner
 from flobc.studies.rules.board import Board
 from flobc.studies.rules.checks import Check, build_failure
-from flobc.studies.rules.consent import Site, SiteState, find_exposure, list_to_check
+from flobc.studies.rules.consent import list_to_check
 from flobc.studies.rules.differencing import CohortSummary
 from flobc.studies.rules.disclosure import Exposure, judge_check
 from flobc.studies.rules.policy import DatasetPolicy, SitePolicy
+from flobc.studies.rules.site_state import Site, SiteState, find_exposure
 from flobc.studies.site.directory import SiteDirectory
 from flobc.studies.site.job_folder import JobFolder, JobPlan
 from flobc.study_proof.proposals import ProposedStudy

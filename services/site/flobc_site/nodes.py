@@ -18,18 +18,11 @@ from flobc.ports.sites import Assignment, Runner
 from flobc.protocol.versions import is_current_protocol
 from flobc.runtime.credentials import KafkaAccess
 from flobc.studies.rules.board import Board
-from flobc.studies.rules.consent import (
-    Participation,
-    SiteState,
-    describe_departures,
-    finish,
-    list_serving,
-    record_crash,
-    settle,
-)
+from flobc.studies.rules.consent import describe_departures, finish, record_crash, settle
 from flobc.studies.rules.disclosure import build_report, meets_threshold
 from flobc.studies.rules.policy import SitePolicy
 from flobc.studies.rules.recomputing import get_updates_path
+from flobc.studies.rules.site_state import Participation, SiteState, list_serving
 from flobc.studies.site.directory import RESULTS, SiteDirectory, SiteSecrets
 from flobc.studies.site.job_folder import write_job_input
 from flobc.studies.site.study_folder import Progress, StudyFolder

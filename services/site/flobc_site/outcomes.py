@@ -11,8 +11,8 @@ from flobc.protocol.encoding import decode, encode
 from flobc.protocol.identity import Identity
 from flobc.protocol.versions import is_readable
 from flobc.studies.rules.board import Board, BoardStudy
-from flobc.studies.rules.consent import Participation, SiteState
 from flobc.studies.rules.reports import Outcome, OutcomeProof, read_outcome
+from flobc.studies.rules.site_state import Participation, SiteState
 from flobc.study_proof.proof import StudyProof, build_proof
 from flobc.study_proof.records import find_other_version, sign_record
 

@@ -1,7 +1,7 @@
 """The only way from a site to the board. It logs each record before it sends it (STUDY-22)."""
 
 from flobc.studies.rules.board import Board
-from flobc.studies.rules.consent import Participation, SiteState
+from flobc.studies.rules.site_state import Participation, SiteState
 from flobc.studies.site.audit_log import ARRIVAL, AuditLog, Entry, describe_record
 from flobc.studies.site.requests import Request, describe_request
 from flobc.study_proof.records import BoardRecord, Consent, Proposal, decode_body

@@ -37,31 +37,25 @@ from flobc.runtime.service_logs import set_up_logging
 from flobc.studies.rules.board import Board, apply_record, build_board, build_start, conclude_proposal
 from flobc.studies.rules.checks import Check, SiteMeasurement
 from flobc.studies.rules.consent import (
-    Participation,
-    Site,
-    SiteState,
     apply_board,
     approve,
     approve_data,
     decline,
     describe_wait,
     find_obstacle,
-    find_refusal,
-    find_unknown_consent,
     finish,
-    has_forgotten,
-    has_used_quota,
     list_blocking,
-    list_lost_starts,
-    list_pauses,
     list_to_check,
     list_unanswered,
-    list_unpublished,
-    restore_account,
     settle,
 )
 from flobc.studies.rules.disclosure import build_report, describe_misfit
+from flobc.studies.rules.forgotten_consents import find_unknown_consent, has_forgotten, restore_account
 from flobc.studies.rules.policy import SitePolicy
+from flobc.studies.rules.privacy_account import find_refusal
+from flobc.studies.rules.site_state import Participation, Site, SiteState
+from flobc.studies.rules.standing_consent import has_used_quota, list_pauses
+from flobc.studies.rules.unpublished_records import list_lost_starts, list_unpublished
 from flobc.studies.site.audit_log import AUDIT_LOG, AuditLog
 from flobc.studies.site.delivered_files import read_result_table
 from flobc.studies.site.directory import RESULTS, SiteDirectory, SiteSecrets

@@ -22,7 +22,7 @@ DESCRIPTION = "Follows a chain, trains on its own shard and publishes signed upd
 def run_program[S: TrainerSettings](kind: type[S], run: Callable[[S, EventLoop], None]) -> int:
     """Read the settings, call ``run`` until a signal stops it, and return the exit code.
 
-    This is separate from ``main`` because ``flobc/ops/experimental_trainer.py`` runs the same program with another
+    This is separate from ``main`` because ``experimental.py`` runs the same program with another
     class of settings (``kind``) and another ``run``.
     """
     return run_service(

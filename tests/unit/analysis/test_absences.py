@@ -11,7 +11,7 @@ from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
-from flobc.ops.doctor import HEALTH, check_run
+from flobc.ops.doctor.training import HEALTH, check_run
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.runtime.chain_metrics import ChainMetrics
 from tests.support.waiting import wait_until

@@ -17,7 +17,8 @@ from flobc.chain.offchain_metadata import find_annotations
 from flobc.cli.main import main
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
-from flobc.ops.doctor import CONVERGENCE, CheckResult, check_run
+from flobc.ops.doctor.findings import CheckResult
+from flobc.ops.doctor.training import CONVERGENCE, check_run
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.runtime.chain_metrics import ChainMetrics
 from tests.support.waiting import PATIENCE_S
@@ -64,7 +65,7 @@ def test_refused_sums_of_a_converged_model_blame_no_trainer() -> None:
 
 
 def test_a_release_s_doctor_names_the_release_and_an_ended_one_only_the_export() -> None:
-    release_doctor = pytest.importorskip("flobc.ops.release_doctor")
+    release_doctor = pytest.importorskip("flobc.ops.doctor.release")
     release = release_doctor.Release(None, "ml", "lab")
     in_pod = CheckResult("ok", CONVERGENCE, describe_convergence(90, ANY_CHAIN, Annotations()))
 
@@ -79,7 +80,7 @@ def test_a_release_s_doctor_names_the_release_and_an_ended_one_only_the_export()
 
 @pytest.mark.parametrize(("trainers", "level"), [([0, 1], "ok"), ([0], "warning")])
 def test_convergence_is_no_success_while_data_has_no_trainer(trainers: list[int], level: str) -> None:
-    release_doctor = pytest.importorskip("flobc.ops.release_doctor")
+    release_doctor = pytest.importorskip("flobc.ops.doctor.release")
     release = release_doctor.Release(None, "ml", "lab")
     in_pod = CheckResult("ok", CONVERGENCE, describe_convergence(90, ANY_CHAIN, Annotations()))
 

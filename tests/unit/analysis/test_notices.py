@@ -28,7 +28,7 @@ from flobc.analysis.problem_notices import (
 from flobc.analysis.recent_rounds import WINDOW
 from flobc.chain.annotations import Annotations, SiteNodes
 from flobc.cli.main import main
-from flobc.ops.doctor import HEALTH, check_notices, check_run
+from flobc.ops.doctor.training import HEALTH, check_notices, check_run
 from flobc.ports.ledger_client import TrainerNotice
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import EMPTY_BODY, FACTOR_ONE, Backstop, Block, Reason

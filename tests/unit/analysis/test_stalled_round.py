@@ -14,9 +14,10 @@ from flobc.chain.trainer_rounds import describe_trainer_rounds, list_trainer_rou
 from flobc.cli.main import main
 from flobc.config.parameters import read_values
 from flobc.errors import DataError
-from flobc.ops.doctor import DoctorTarget, check_attendance
+from flobc.ops.doctor.attendance import check_attendance
+from flobc.ops.doctor.release import name_release
+from flobc.ops.doctor.target import DoctorTarget
 from flobc.ops.open_round import follow_open_round
-from flobc.ops.release_doctor import name_release
 from flobc.preparation.resolve import change_params
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import fold_log

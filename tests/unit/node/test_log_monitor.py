@@ -11,7 +11,7 @@ from flobc.node.chain_followers import LiveFollower
 from flobc.node.log_monitor import LogMonitor
 from flobc.node.schedulers import VirtualScheduler
 from flobc.node.topic_threads import TopicReader, merge_garbage
-from flobc.ops.doctor import check_progress
+from flobc.ops.doctor.progress import check_progress
 from flobc.ports.topics import Entry
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.consensus.log_recovery import LockedRound

@@ -13,20 +13,12 @@ from flobc.adapters.kafka import Replication
 from flobc.chain.local_system_directory import SystemPlan, save_plan
 from flobc.cli.main import main
 from flobc.errors import TransientError
-from flobc.ops.doctor import (
-    LAG,
-    NEWEST_RECORDS,
-    CheckResult,
-    check_clock,
-    check_copies,
-    check_kafka,
-    check_keys,
-    check_processes,
-    check_progress,
-    check_redis,
-    check_store,
-    compare_heads,
-)
+from flobc.ops.doctor.findings import CheckResult, check_store
+from flobc.ops.doctor.kafka import check_copies, check_kafka
+from flobc.ops.doctor.local_system import check_keys, check_processes
+from flobc.ops.doctor.progress import NEWEST_RECORDS, check_progress
+from flobc.ops.doctor.redis import check_clock, check_redis
+from flobc.ops.doctor.services import LAG, compare_heads
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ports.stores import Usage
 from flobc.protocol.blocks import Block
@@ -144,7 +136,7 @@ def test_an_unreachable_kafka_is_a_problem(monkeypatch: pytest.MonkeyPatch) -> N
     def refuse(settings: object) -> str:
         raise TransientError("Kafka does not answer", 1)
 
-    monkeypatch.setattr("flobc.ops.doctor.get_version", refuse)
+    monkeypatch.setattr("flobc.ops.doctor.kafka.get_version", refuse)
     assert by_level(check_kafka("127.0.0.1:9", None)) == {"ok": [], "warning": [], "problem": ["Kafka"]}
 
 

@@ -17,11 +17,11 @@ from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.main import main
 from flobc.config.parameters import read_values
 from flobc.node.trainer import TrainerSpec, UpdateMaker
-from flobc.ops import experimental_trainer
 from flobc.ops.local import system
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.resolve import resolve
 from flobc.runtime.settings import load_settings as load_service_settings
+from flobc_trainer import experimental
 from tests.support.chart import get_environment, get_pod, render
 from tests.support.stopped_system import PLAN
 
@@ -42,7 +42,7 @@ def wrap_trainers(environment: Mapping[str, str], monkeypatch) -> list[TrainerSp
     """What the experimental program makes of the trainers 0 to 2, with these variables."""
     for variable, value in environment.items():
         monkeypatch.setenv(variable, value)
-    wrap = experimental_trainer.build_wrapper(load_service_settings(experimental_trainer.ExperimentSettings), print)
+    wrap = experimental.build_wrapper(load_service_settings(experimental.ExperimentSettings), print)
 
     context = SimpleNamespace(engine=SimpleNamespace(task=AtSites()), seed=0)
     shard = Examples(np.zeros((2, 1), np.float32), np.arange(2))
@@ -70,7 +70,7 @@ def test_slow_trainers_and_the_explorer_agree(tmp_path: Path, monkeypatch) -> No
 def test_all_trainers_of_a_group_s_pod_get_its_attack_and_slowdown(monkeypatch, tmp_path: Path) -> None:
     group = {"name": "bad", "replicas": 1, "attack": "sign_flip:factor=3", "slowdown": 20}
     pod = get_pod(render({"trainers": {"groups": [group]}}), "r1-flobc-trainer-bad")
-    assert pod["containers"][0]["command"] == ["python", "-m", experimental_trainer.__name__]
+    assert pod["containers"][0]["command"] == ["python", "-m", experimental.__name__]
 
     environment = {name: value for name, value in get_environment(pod).items() if value is not None}
     (tmp_path / "password").write_text("generated")
@@ -116,7 +116,7 @@ def test_only_the_named_trainer_attacks(tmp_path: Path, monkeypatch, name: str, 
     launches = []
     monkeypatch.setattr(system, "start_together", lambda started, _: launches.extend(started))
     system.start_nodes(tmp_path, settings, plan, [("trainer", index) for index in range(3)])
-    assert [launch.program == experimental_trainer.__name__ for launch in launches] == expected
+    assert [launch.program == experimental.__name__ for launch in launches] == expected
 
     trainers = wrap_trainers(launches[wanted].environment, monkeypatch)
     assert [type(trainer.maker) is not UpdateMaker for trainer in trainers] == expected

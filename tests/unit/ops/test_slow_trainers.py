@@ -11,8 +11,8 @@ from flobc.learning.task_api.task import Examples, TrainResult, TrainSettings, V
 from flobc.learning.tasks import get_task, synthetic
 from flobc.node.local_update import TrainedUpdate, UpdateCoding, train_updates
 from flobc.node.trainer import UpdateMaker
-from flobc.ops import experimental_trainer
-from flobc.ops.experimental_trainer import SlowMaker
+from flobc_trainer import experimental
+from flobc_trainer.experimental import SlowMaker
 from tests.unit.node.test_training import BASE, PREPARED, TRAINING, Halving
 
 FACTOR = 3
@@ -54,7 +54,7 @@ class Stepping(Halving):
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
-    monkeypatch.setattr(experimental_trainer, "time", clock)
+    monkeypatch.setattr(experimental, "time", clock)
     monkeypatch.setattr(synthetic, "time", clock)
     return clock
 

@@ -24,7 +24,8 @@ from flobc.learning.task_api.common_examples import (
 from flobc.learning.task_api.task import DataSource, Splits, Task, Vector
 from flobc.learning.tasks import get_task
 from flobc.learning.tasks.models import build_mlp
-from flobc.ops.doctor import CheckResult, check_health_issues
+from flobc.ops.doctor.findings import CheckResult
+from flobc.ops.doctor.local_system import check_health_issues
 from flobc.preparation.data_shards import build_shards, find_common_examples
 from flobc.preparation.resolve import resolve
 from flobc.protocol.genesis import validate_genesis

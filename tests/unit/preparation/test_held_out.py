@@ -16,7 +16,8 @@ from flobc.cli.main import main
 from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import DataError
 from flobc.learning.data.division import Division
-from flobc.learning.data.loader import DataOptions, load_own
+from flobc.learning.data.loaded_data import DataOptions
+from flobc.learning.data.loader import load_own
 from flobc.learning.data.site_results import omit_small_sites, withhold_rankings
 from flobc.learning.data.task_uri import format_encoding
 from flobc.learning.task_api.task import DataSource, compute_tensor_digest

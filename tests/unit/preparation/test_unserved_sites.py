@@ -18,7 +18,7 @@ from flobc.protocol.encoding import encode
 from flobc.studies.page.results_page import render_results, summarise_results
 from flobc.studies.results.results import Results
 from flobc.studies.rules.board import apply_record
-from flobc.studies.rules.consent import compute_spent
+from flobc.studies.rules.privacy_account import compute_spent
 from flobc.studies.site.requests import Approve, StartNow
 from flobc.study_proof.records import FirstFit, Stop
 from tests.support.memory_sites import memory_sites

@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.prometheus import Metrics
-from flobc.ops.doctor import check_expiry, check_health_issues
+from flobc.ops.doctor.certificates import check_expiry
+from flobc.ops.doctor.local_system import check_health_issues
 from flobc.runtime.connection_monitor import (
     FILE_NAME,
     WARNING_S,

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.prometheus import Metrics
-from flobc.ops.doctor import check_health_issues
+from flobc.ops.doctor.local_system import check_health_issues
 from flobc.protocol.consensus.state_machine import take_record
 from flobc.protocol.genesis import ModelSpec, TensorSpec
 from flobc.protocol.messages import Ballot, UpdateChunk, VoteBatch, encode_record, sign

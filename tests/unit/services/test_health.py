@@ -21,7 +21,9 @@ from flobc.adapters.prometheus import Metrics
 from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import DataError, TransientError
 from flobc.learning.tasks import get_task
-from flobc.ops.doctor import CheckResult, check_health_issues, compare_members
+from flobc.ops.doctor.findings import CheckResult
+from flobc.ops.doctor.local_system import check_health_issues
+from flobc.ops.doctor.members import compare_members
 from flobc.ports.telemetry import SILENCE
 from flobc.preparation.data_shards import find_nonfinite_training_value, load_training_shards
 from flobc.preparation.genesis_builder import prepare_chain

@@ -10,7 +10,7 @@ import pytest
 
 from flobc.errors import LogLostError
 from flobc.node.log_monitor import LogMonitor
-from flobc.ops.doctor import check_health_issues
+from flobc.ops.doctor.local_system import check_health_issues
 from flobc.ports.topics import Entry
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import fold_log

@@ -11,7 +11,7 @@ from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.chain.genesis_file import load_genesis_file
 from flobc.cli.main import main
-from flobc.ops.doctor import check_progress
+from flobc.ops.doctor.progress import check_progress
 from flobc.protocol.messages import Ready, Seal, Timeout, decode_record, encode_record, sign
 from flobc.protocol.roles.light_client import LightClient
 from flobc.runtime.event_loop import UPDATE_PARTITIONS, Topics

@@ -14,7 +14,7 @@ from flobc.adapters.prometheus import Metrics
 from flobc.errors import NotFoundError
 from flobc.learning.task_api.trigger_results import TriggerResult
 from flobc.learning.task_api.triggers import build_probes, measure_triggers
-from flobc.ops.doctor import check_health_issues
+from flobc.ops.doctor.local_system import check_health_issues
 from flobc.ports.telemetry import Meter
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.runtime.health_issues import BACKDOORS_FILE_NAME

@@ -15,7 +15,9 @@ from flobc.learning.data.column_encoding import Column, read_numbers
 from flobc.learning.data.csv_tables import read_table
 from flobc.learning.data.eligibility import select_eligible
 from flobc.learning.data.export_conventions import suspect_missing_codes
-from flobc.learning.data.loader import DataOptions, load_own, read_schema
+from flobc.learning.data.loaded_data import DataOptions
+from flobc.learning.data.loader import load_own
+from flobc.learning.data.schema_files import read_schema
 from flobc.learning.data.table_encoding import Label, TableEncoding, read_encoding
 from flobc.learning.data.task_uri import TaskUri
 from flobc.learning.tasks import get_task

@@ -13,7 +13,8 @@ from PIL import Image
 from flobc.cli.main import main
 from flobc.errors import DataError
 from flobc.learning.data.image_decoding import open_picture
-from flobc.learning.data.loader import DataOptions, load_own
+from flobc.learning.data.loaded_data import DataOptions
+from flobc.learning.data.loader import load_own
 
 
 @pytest.fixture(autouse=True)

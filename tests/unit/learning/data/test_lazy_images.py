@@ -10,7 +10,7 @@ from torch import nn
 
 from flobc import Examples, TorchTask, TrainSettings, run
 from flobc.errors import DataError
-from flobc.learning.data import loader, pretrained_images
+from flobc.learning.data import picture_loading, pretrained_images
 from flobc.learning.data.image_folder import list_folder
 from flobc.learning.data.party_files import find_nonfinite_value
 from flobc.learning.data.pretrained_images import open_images
@@ -80,7 +80,7 @@ def test_memory_holds_a_few_batches_and_never_all_images(tmp_path):
 def test_a_large_folder_stays_in_its_files_for_a_new_model_too(tmp_path, monkeypatch):
     options = {"task": f"data:{write_stripes(tmp_path, 20)}", "trainers": 1, "rounds": 1, "preset": "fedavg"}
     small = run(**options)
-    monkeypatch.setattr(loader, "_PIXELS_IN_MEMORY", 0)
+    monkeypatch.setattr(picture_loading, "_PIXELS_IN_MEMORY", 0)
     large = run(**options)
     assert isinstance(large.splits.train.features, LazyArray)
     np.testing.assert_array_equal(large.vector, small.vector)

@@ -6,7 +6,8 @@ from PIL import Image
 
 from flobc.cli.main import main
 from flobc.errors import DataError
-from flobc.learning.data.loader import DataOptions, load_own
+from flobc.learning.data.loaded_data import DataOptions
+from flobc.learning.data.loader import load_own
 
 STEPS = np.arange(200)
 DAYS = np.datetime64("2024-01-01") + STEPS // 2

@@ -13,10 +13,12 @@ from sklearn import datasets
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.column_encoding import parse_dates, parse_hours, parse_numbers, recognise
 from flobc.learning.data.csv_tables import Table, read_table
-from flobc.learning.data.loader import DataOptions, count_groups, load_own, split_table
+from flobc.learning.data.loaded_data import DataOptions
+from flobc.learning.data.loader import count_groups, load_own
 from flobc.learning.data.parquet_and_arrow import read_any_table
 from flobc.learning.data.partitioning import parse_scheme
 from flobc.learning.data.party_files import MANIFEST_NAME
+from flobc.learning.data.table_splitting import split_table
 from flobc.learning.frameworks.thread_limits import limit_threads
 from flobc.learning.task_api.calls import measure
 from flobc.learning.task_api.task import DataSource

@@ -9,7 +9,8 @@ import pytest
 from flobc.cli.main import main
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.csv_tables import read_table
-from flobc.learning.data.loader import DataOptions, load_own
+from flobc.learning.data.loaded_data import DataOptions
+from flobc.learning.data.loader import load_own
 from flobc.learning.data.task_uri import TaskUri, parse_data_name
 from flobc.learning.task_api.task import DataSource, Examples
 from flobc.learning.tasks import get_task

@@ -16,7 +16,7 @@ from flobc.protocol.encoding import decode, encode
 from flobc.protocol.messages import UpdateHeader
 from flobc.runtime.credentials import KafkaAccess
 from flobc.studies.rules.checks import Finding
-from flobc.studies.rules.consent import SERVE_S
+from flobc.studies.rules.site_state import SERVE_S
 from flobc.studies.site.directory import SiteDirectory
 from flobc.studies.site.doctor_checks import examine_site
 from flobc.studies.site.job_folder import JOB_PLAN, JobPlan

@@ -21,7 +21,8 @@ from flobc import DataSource, Evaluation, Examples, Splits, TorchTask, get_task
 from flobc.errors import DataError
 from flobc.learning.data.csv_tables import read_table
 from flobc.learning.data.disclosure import protect_encoding
-from flobc.learning.data.loader import DataOptions, load_own
+from flobc.learning.data.loaded_data import DataOptions
+from flobc.learning.data.loader import load_own
 from flobc.learning.data.site_results import train_alone
 from flobc.learning.data.table_encoding import read_encoding
 from flobc.learning.data.task_uri import TaskUri

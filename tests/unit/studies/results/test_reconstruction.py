@@ -9,7 +9,7 @@ from scipy import special
 from flobc import Outcomes
 from flobc.studies.results import disclosure, performance
 from flobc.studies.results.rounding import count_decimals
-from flobc.studies.rules.consent import MAX_MEASURED_MODELS
+from flobc.studies.rules.standing_consent import MAX_MEASURED_MODELS
 from tests.support.simulated_patients import release_outcomes, release_risks
 
 EFFECTS = np.array([[0, 0.9, 2.3], [0, 0.53, 0], [0, -0.71, 0], [0, 0.31, 0]])

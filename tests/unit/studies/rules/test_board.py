@@ -10,9 +10,7 @@ from flobc.protocol.encoding import encode
 from flobc.protocol.params import AdmissionParams, AggregationParams
 from flobc.protocol.sync_schemes import SyncParams
 from flobc.studies.rules.board import MAX_OPEN_PROPOSALS, apply_record, build_board, conclude_proposal
-from flobc.studies.rules.consent import (
-    compute_spent,
-)
+from flobc.studies.rules.privacy_account import compute_spent
 from flobc.study_proof.documents import decode_document, encode_document
 from flobc.study_proof.federation import (
     Change,

@@ -9,22 +9,12 @@ from flobc.protocol.encoding import encode
 from flobc.studies.results.figures import Cell, Characteristic
 from flobc.studies.rules.board import apply_record
 from flobc.studies.rules.checks import Check, Finding, SiteMeasurement
-from flobc.studies.rules.consent import (
-    LONG_HOLD_S,
-    MAX_IDLE_S,
-    MAX_MEASURED_MODELS,
-    QUOTA_S,
-    approve,
-    compute_spent,
-    decline,
-    find_exposure,
-    finish,
-    list_blocking,
-    list_pauses,
-    list_to_check,
-)
+from flobc.studies.rules.consent import LONG_HOLD_S, approve, decline, finish, list_blocking, list_to_check
 from flobc.studies.rules.disclosure import CohortSummary, Exposure, build_report, judge_check, may_validate
+from flobc.studies.rules.privacy_account import compute_spent
 from flobc.studies.rules.reports import IgnoredReport
+from flobc.studies.rules.site_state import find_exposure
+from flobc.studies.rules.standing_consent import MAX_IDLE_S, MAX_MEASURED_MODELS, QUOTA_S, list_pauses
 from flobc.study_proof.records import Consent, EarlierModel, Status, Stop, decode_body
 from tests.support.studies import (
     CODE,

@@ -9,16 +9,10 @@ from flobc.learning.privacy.accountant import compute_noise
 from flobc.protocol.encoding import encode
 from flobc.protocol.params import PrivacyParams, get_sizes
 from flobc.studies.rules.board import apply_record, build_board, conclude_proposal
-from flobc.studies.rules.consent import (
-    START_WITHIN_S,
-    SiteState,
-    compute_spent,
-    decline,
-    find_obstacle,
-    list_running,
-    restore_account,
-    settle,
-)
+from flobc.studies.rules.consent import decline, find_obstacle, settle
+from flobc.studies.rules.forgotten_consents import restore_account
+from flobc.studies.rules.privacy_account import START_WITHIN_S, compute_spent
+from flobc.studies.rules.site_state import SiteState, list_running
 from flobc.study_proof.federation import (
     approve_version,
     build_card,

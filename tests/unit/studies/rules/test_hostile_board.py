@@ -11,9 +11,11 @@ from flobc.protocol.encoding import encode
 from flobc.studies.rules import board as board_module
 from flobc.studies.rules.board import MAX_REFUSALS, apply_record, build_board, conclude_proposal
 from flobc.studies.rules.checks import SiteMeasurement
-from flobc.studies.rules.consent import SiteState, describe_departures, finish, has_forgotten
+from flobc.studies.rules.consent import describe_departures, finish
 from flobc.studies.rules.disclosure import Exposure, build_report
+from flobc.studies.rules.forgotten_consents import has_forgotten
 from flobc.studies.rules.reports import IgnoredReport, OutcomeProof, read_outcome
+from flobc.studies.rules.site_state import SiteState
 from flobc.studies.site.study_results import build_results, read_delivery
 from flobc.study_proof.federation import approve_version, build_next_version
 from flobc.study_proof.proof import build_proof, read_start

@@ -5,15 +5,10 @@ from dataclasses import replace
 import pytest
 
 from flobc.studies.rules.board import build_board
-from flobc.studies.rules.consent import (
-    SiteState,
-    approve,
-    decline,
-    describe_wait,
-    find_conflicts,
-    restore_account,
-    settle,
-)
+from flobc.studies.rules.consent import approve, decline, describe_wait, settle
+from flobc.studies.rules.forgotten_consents import restore_account
+from flobc.studies.rules.privacy_account import find_conflicts
+from flobc.studies.rules.site_state import SiteState
 from flobc.study_proof.records import Status
 from tests.support.masked_studies import build_masked_proposal
 from tests.support.studies import FEDERATION, KEYS, NAMES, PASSED, Sites, build_proposal, sign

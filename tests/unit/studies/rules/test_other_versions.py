@@ -10,16 +10,10 @@ from flobc.protocol import versions
 from flobc.protocol.encoding import encode
 from flobc.protocol.identity import Identity
 from flobc.studies.rules.board import MAX_OPEN_PROPOSALS, Board, apply_record, build_board
-from flobc.studies.rules.consent import (
-    SiteState,
-    apply_board,
-    compute_spent,
-    find_conflicts,
-    find_obstacle,
-    find_unknown_consent,
-    has_forgotten,
-    restore_account,
-)
+from flobc.studies.rules.consent import apply_board, find_obstacle
+from flobc.studies.rules.forgotten_consents import find_unknown_consent, has_forgotten, restore_account
+from flobc.studies.rules.privacy_account import compute_spent, find_conflicts
+from flobc.studies.rules.site_state import SiteState
 from flobc.studies.site.overview import list_other_versions
 from flobc.study_proof.federation import approve_version, build_card, build_next_version
 from flobc.study_proof.proposals import read_proposal

@@ -11,7 +11,8 @@ from PIL import Image
 
 from flobc.cli.main import main
 from flobc.errors import UsageError
-from flobc.learning.data.loader import DataOptions, load_own
+from flobc.learning.data.loaded_data import DataOptions
+from flobc.learning.data.loader import load_own
 from flobc.learning.data.table_encoding import read_encoding
 from flobc.learning.data.task_uri import TaskUri
 from flobc.learning.frameworks.script.common_values import CommonValues, add_pooled, require_public

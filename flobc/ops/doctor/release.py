@@ -17,18 +17,10 @@ from flobc.analysis.convergence import build_release_commands
 from flobc.analysis.data_coverage import DataCoverage
 from flobc.chain.annotations import Annotations
 from flobc.errors import FlobcError, UsageError
-from flobc.ops.doctor import (
-    ATTENDANCE,
-    CONVERGENCE,
-    HEALTH,
-    WARNING_FILES,
-    CheckResult,
-    Level,
-    build_convergence_result,
-    check_coverage,
-    describe_backdoor,
-    describe_health_issue,
-)
+from flobc.ops.doctor.attendance import ATTENDANCE
+from flobc.ops.doctor.findings import CheckResult, Level
+from flobc.ops.doctor.local_system import WARNING_FILES, check_coverage, describe_backdoor, describe_health_issue
+from flobc.ops.doctor.training import CONVERGENCE, HEALTH, build_convergence_result
 from flobc.ops.release_data import find_release_coverage
 from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, ISSUES_FILE_NAME
 from flobc.runtime.resting import RESTING_FILE
