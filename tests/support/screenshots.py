@@ -27,12 +27,12 @@ VIEW = {"width": 1100, "height": 860}
 FIRST_SCREEN = {"width": 1100, "height": 722}
 
 
-def take(page: Page, path: str, file: Path) -> None:
+def take(page: Page, path: str, file: Path, top: str = "body") -> None:
     page.goto(path)
     if page.locator("#checks").count():
         page.wait_for_selector("#checks.good")
-    if path == "/":
-        page.wait_for_selector("#verdict:not([data-state=checking])")
+    page.wait_for_selector("#verdict:not([data-state=checking])")
+    page.eval_on_selector(top, "element => element.scrollIntoView()")
     page.screenshot(path=file)
     print(file)
 
@@ -61,6 +61,7 @@ def take_run(root: Path, out: Path) -> None:
         page.set_viewport_size(VIEW)
         take(page, "/trainers", out / "explorer-trainers.png")
         take(page, f"/blocks/{height}", out / "explorer-block.png")
+        take(page, "/contribution", out / "explorer-contribution.png", "#range")
         page.emulate_media(color_scheme="dark")
         take(page, "/training", out / "explorer-training-dark.png")
 
