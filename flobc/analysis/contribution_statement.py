@@ -2,8 +2,6 @@
 
 from collections.abc import Callable, Mapping, Sequence
 
-import numpy as np
-
 from flobc.analysis.contribution import Contribution, ContributionTotals, Statement, estimate_block, find_obstacle
 from flobc.analysis.site_table import has_body
 from flobc.chain.readers import ChainReader
@@ -141,17 +139,8 @@ def choose_extremes(contributions: Sequence[Contribution]) -> list[Contribution]
 def list_cells(item: Contribution, name: str) -> tuple[str, ...]:
     """Return a trainer's cells in a table whose columns are ``TITLES``."""
     rank = str(item.rank) if item.rank == item.last_rank else f"{item.rank}-{item.last_rank}"
-    interval = "-" if item.interval is None else " to ".join(map(_show_value, item.interval))
-    return rank, name, _show_value(item.value), interval, str(item.updates), str(item.used)
-
-
-def _show_value(value: float) -> str:
-    """Return a fall of the loss without an exponent, and without digits that no interval supports.
-
-    >>> [_show_value(value) for value in (5.40312, -9.197e-05, -3.651e-12)]
-    ['5.403', '-0.000092', '0']
-    """
-    return np.format_float_positional(round(value, 6) + 0.0, precision=4, fractional=False, trim="-")
+    interval = "-" if item.interval is None else " to ".join(f"{end:.4g}" for end in item.interval)
+    return rank, name, f"{item.value:.4g}", interval, str(item.updates), str(item.used)
 
 
 def build_card_section(reader: ChainReader, height: int, names: Mapping[bytes, str]) -> str:

@@ -7,6 +7,7 @@ import pytest
 import yaml
 
 from tests.cluster.test_reconfiguration import SMALL, read_head
+from tests.support.chart import CHART, get_pod
 from tests.support.cluster.cluster import Cluster
 from tests.support.cluster.release import Release
 
@@ -21,6 +22,18 @@ def release(cluster: Cluster) -> Iterator[Release]:
     policies = "validatingadmissionpolicies,validatingadmissionpolicybindings"
     cluster.kubectl("delete", policies, "--selector", f"app.kubernetes.io/instance={rendered.release}")
     cluster.delete_namespace(rendered.namespace)
+
+
+def test_under_helm_the_job_with_the_first_volume_asks_for_all_that_its_validator_does(release: Release) -> None:
+    """Helm asks the cluster here, so the chart knows that it is not only rendered."""
+    values = ("--values", str(CHART / "ci" / "gpu-values.yaml"), "--namespace", release.namespace)
+    text = release.cluster.helm("template", release.release, str(CHART), *values, "--dry-run=server")
+    items = [item for item in yaml.safe_load_all(text) if item]
+    job, validator = (get_pod(items, f"{release.name}-{name}") for name in ("first-model", "validator"))
+    assert job["containers"][0]["resources"] == validator["containers"][0]["resources"]
+    for key in ("runtimeClassName", "nodeSelector", "tolerations"):
+        assert job[key] == validator[key]
+    assert "runtimeClassName" not in get_pod(items, f"{release.name}-approve")
 
 
 def apply(release: Release, folder: Path, ratio: str, *options: str, seed: int = 0) -> None:

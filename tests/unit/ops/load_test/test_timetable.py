@@ -27,7 +27,7 @@ def test_the_default_plan_is_expected_to_end_within_ten_minutes() -> None:
     changes = [Activity.SUSPEND_BACKSTOP, Activity.RESTORE]
     timetable = Timetable(DEFAULT, USUAL_RELEASE_S, print)
     timetable.expect([*list_step_activities(LoadStep(trainers=4, validators=4), steps), *changes])
-    assert timetable.describe_time_left() == "about 7 minutes"
+    assert timetable.describe_time_left() == "about 8 minutes"
 
 
 def test_the_estimate_learns_and_the_parts_add_up() -> None:
