@@ -111,7 +111,7 @@ def test_no_sequence_of_studies_estimates_an_update_better_than_one_sum():
     assert sum(len(studies) > 1 for studies in sequences) > SEQUENCES / 3, "sites do consent to several studies"
 
 
-@pytest.mark.parametrize("rule", ["consent.describe_conflict", "policy.list_variations"])
+@pytest.mark.parametrize("rule", ["privacy_account.describe_conflict", "policy.list_variations"])
 def test_without_either_rule_the_search_finds_an_update(rule, monkeypatch):
     monkeypatch.setattr(f"flobc.studies.rules.{rule}", lambda *_, **__: "")
     assert any(compute_gain(run_studies(Random(seed))) > 0.5 for seed in range(SEQUENCES))

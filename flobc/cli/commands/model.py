@@ -349,9 +349,10 @@ def evaluate(
     if root is not None and is_exported_model(root):
         if data is None or height is not None or task_name:
             raise UsageError(f"{root.name} is one exported model, so it needs --data and takes no --height or --task.")
-        if warning := require_unchanged(root):
-            console.warn(warning)
+        warning = require_unchanged(root)
         results = evaluate_export(root, data, partition_by or "", _read_training(root))
+        if warning:
+            console.warn(warning)
         print_results(results.rows, results.notes, console, results.test_rows)
         return
 
@@ -522,9 +523,10 @@ def predict(model_file: Path, file: Path, out: Path | None, console: Console) ->
     from flobc.learning.tasks.predict import predict as run_model  # noqa: PLC0415 - loads torch
 
     require_unused(out)
-    if warning := require_unchanged(model_file):
-        console.warn(warning)
+    warning = require_unchanged(model_file)
     predictions = run_model(model_file, file)
+    if warning:  # only now, because the file may be no model at all
+        console.warn(warning)
     if console.json:
         probabilities = predictions.probabilities
         data = {"label": predictions.label, "predictions": list(predictions.values), "probabilities": probabilities}

@@ -326,7 +326,7 @@ def test_a_finished_study_cannot_be_stopped():
 
 def test_reports_free_the_quota_but_standing_consent_gives_one_a_week(monkeypatch):
     """STUDY-7, STUDY-9, with a quota of two small studies."""
-    for module in ("board", "consent"):
+    for module in ("board", "standing_consent"):
         monkeypatch.setattr(f"flobc.studies.rules.{module}.QUOTA_BYTES", 80_000)
     sites = Sites(STANDING)
     for name in ("first", "second"):
