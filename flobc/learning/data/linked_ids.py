@@ -42,7 +42,8 @@ def link_persons(
         persons: The person of each row so far, numbered from 0, of shape (N,).
     """
     linking = []
-    for column in columns if labels.ndim == 1 else ():
+    # Birthdays come last, because they also join some strangers.
+    for column in sorted(columns, key=_is_birth) if labels.ndim == 1 else ():
         for keys in _list_keys(table, column):
             links = number_equal(key or row for row, key in enumerate(keys))
             if not _shares_labels(links, persons, labels):
@@ -54,9 +55,13 @@ def link_persons(
     return persons, list(dict.fromkeys(linking))
 
 
+def _is_birth(column: Column) -> bool:
+    return _BIRTH.fullmatch(split_words(column.name)) is not None
+
+
 def _list_keys(table: Table, column: Column) -> Iterator[list[str]]:
     """Yield each way to read a column as a person's key. A row without one has an empty text."""
-    if _BIRTH.fullmatch(split_words(column.name)):
+    if _is_birth(column):
         yield read_ids(table, column.name)
     elif column.kind == "unused" and names_ids(column.name):
         ids = read_ids(table, column.name)
