@@ -289,7 +289,7 @@ def test_a_flower_app_trains_from_its_image(project: Project, tmp_path: Path) ->
 def test_a_script_with_torch_compile_trains_from_its_image(project: Project, tmp_path: Path) -> None:
     folder = shutil.copytree(ROOT / "examples" / "script", tmp_path / "script")
     source = (folder / "train.py").read_text()
-    compiled, count = re.subn(r"(?m)^( *)(model = .*)$", r"\1\2\n\1model.compile()", source, count=1)
+    compiled, count = re.subn(r"(?m)^model = (.*)$", r"model = torch.compile(\1)", source, count=1)
     assert count == 1
     (folder / "train.py").write_text(compiled)
 

@@ -45,9 +45,12 @@ def _pack_wheel(prefix: Path, version: str, wheel: Path) -> None:
     files = {
         str(path.relative_to(packages)): path
         for name in ("torch", "torchgen", "functorch")
-        for path in (packages / name).rglob("*", recurse_symlinks=True)  # links lead to the headers
+        for path in (packages / name).rglob("*")
         if path.is_file() and "__pycache__" not in path.parts
     }
+    # torch.compile needs the headers, which conda keeps outside the package
+    headers = (path for name in ("ATen", "c10", "torch") for path in (prefix / "include" / name).rglob("*.h"))
+    files |= {f"torch/{path.relative_to(prefix)}": path for path in headers}
     # torch's libraries look for their dependencies in their own folder
     files |= {f"torch/lib/{path.name}": path for path in _list_libraries(prefix)}
 
