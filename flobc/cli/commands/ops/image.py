@@ -107,7 +107,7 @@ def build_image(recipe: Recipe, values_file: Path | None, trainers: int, console
         **dataclasses.asdict(measurements),
     }
     hint = (
-        f"The image contains a plug-in rule only if it is in {recipe.folder} or in the task's requirements.\n"
+        f"The image contains a plug-in rule only if it is in {recipe.folder} or in the task's requirements. "
         f"Install it with: helm install NAME CHART -f {values_file} -f YOUR-VALUES (`flobc docs task-image`)"
     )
     console.answer({**data, "weights_bytes": image.weights_bytes}, fields, hint=hint)
