@@ -97,7 +97,7 @@ def test_a_system_is_ready_when_up_returns_and_continues_where_down_left_it(
         assert not is_serving(address)
     assert main(["verify", "--full", place, "--quiet"]) == 0  # from files alone
     findings = {each.check: each for each in examine(find_target(system.root))}
-    assert [name for name, each in findings.items() if each.level == "problem"] == ["processes"]
+    assert {name for name, each in findings.items() if each.level == "problem"} == set(system.list_processes())
     assert findings["health"].message.startswith("Stopped.")
     with closing(open_chain(system.root)) as stopped:
         stored = StoredKeys(system.root / "redis", get_prefix(stopped.genesis))

@@ -12,63 +12,75 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from flobc.learning.data.column_encoding import Column, map_cells
+from flobc.learning.data.column_encoding import map_cells
 from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.disclosure import FEWEST_PERSONS
 from flobc.learning.data.division import join_persons
 from flobc.learning.data.export_conventions import split_words
-from flobc.learning.data.repeated_ids import names_ids, read_ids
+from flobc.learning.data.repeated_ids import names_ids, names_persons, read_ids
 from flobc.learning.task_api.copies import number_equal
 from flobc.learning.task_api.task import Indices
 
 _BIRTH = re.compile(r"(date of )?birth( ?(date|day))?|born|dob")
+_NAME = re.compile(r"pseudonym|(full |last |sur)?name")
 _DIGITS = re.compile(r"\d+")
 _EXPLAINED = 0.8
 """The part of the labels' variance that a key must explain. It is below 1, because strangers can share a birthday."""
 _SURPRISE = 20
 """So many of the linked ids must be expected to differ in their labels by chance."""
-_MAX_SHARE = 0.1
-"""No person has more than this share of the rows."""
+_MOST_IDS = 20
+"""A typical person has at most so many ids. A key with more is rather a site, a year or a class."""
 
 
 def link_persons(
-    table: Table, columns: Sequence[Column], labels: npt.NDArray[Any], persons: Indices
+    table: Table, names: Sequence[str], labels: npt.NDArray[Any], persons: Indices
 ) -> tuple[Indices, list[str]]:
     """Return the person of each row after joining those that are one, and the names of the columns that show this.
 
     Args:
         table: The N rows.
-        columns: The candidates. Of those that the model reads, only a date of birth counts.
+        names: The columns that may hold a key. Only their names say so, because nodes with and without a schema must
+            find the same persons.
         labels: Class numbers or targets, of shape (N,). With several labels in a row, nothing is joined.
         persons: The person of each row so far, numbered from 0, of shape (N,).
     """
     linking = []
-    # Birthdays come last, because they also join some strangers.
-    for column in sorted(columns, key=_is_birth) if labels.ndim == 1 else ():
-        for keys in _list_keys(table, column):
-            links = number_equal(key or row for row, key in enumerate(keys))
-            if not _shares_labels(links, persons, labels):
-                continue
-            joined = join_persons(persons, links)
-            if np.bincount(joined).max() <= max(_MAX_SHARE * len(table), int(np.bincount(persons).max())):
-                persons = joined
-                linking.append(column.name)
+    for name, keys in _list_keys(table, names) if labels.ndim == 1 else ():
+        links = number_equal(key or row for row, key in enumerate(keys))
+        if _shares_labels(links, persons, labels) and _are_persons(
+            joined := join_persons(persons, links), persons, labels
+        ):
+            persons = joined
+            linking.append(name)
     return persons, list(dict.fromkeys(linking))
 
 
-def _is_birth(column: Column) -> bool:
-    return _BIRTH.fullmatch(split_words(column.name)) is not None
+def _list_keys(table: Table, names: Sequence[str]) -> Iterator[tuple[str, list[str]]]:
+    """Yield each way to read a column as a person's key, with its name. A row without a key has an empty text."""
+
+    def read_numbers(name: str, part: slice) -> list[str]:
+        return map_cells(read_ids(table, name), lambda each: " ".join(_DIGITS.findall(each)[part]))
+
+    for name in names:
+        if names_persons(name) or _NAME.fullmatch(split_words(name)):
+            yield name, read_ids(table, name)
+            yield name, read_numbers(name, slice(None))  # P-17 is P17
+        elif names_ids(name) and not any(map(names_persons, names)):
+            yield name, read_numbers(name, slice(-1))  # the visit P17-V2 belongs to P17
+
+    # Birthdays come last, because they also join some strangers.
+    yield from ((name, read_ids(table, name)) for name in names if _BIRTH.fullmatch(split_words(name)))
 
 
-def _list_keys(table: Table, column: Column) -> Iterator[list[str]]:
-    """Yield each way to read a column as a person's key. A row without one has an empty text."""
-    if _is_birth(column):
-        yield read_ids(table, column.name)
-    elif column.kind == "unused" and names_ids(column.name):
-        ids = read_ids(table, column.name)
-        yield ids
-        if not all(map(str.isdecimal, ids)):
-            yield map_cells(ids, lambda each: " ".join(_DIGITS.findall(each)))  # P-17 is P17
-            yield map_cells(ids, lambda each: " ".join(_DIGITS.findall(each)[:-1]))  # P17-V2 belongs to P17
+def _are_persons(joined: Indices, persons: Indices, labels: npt.NDArray[Any]) -> bool:
+    """Return whether the groups of ``joined`` can be persons: each has few ids, and none is a class of its own."""
+    num_ids = np.bincount(joined[np.unique(persons, return_index=True)[1]])
+    if np.median(np.repeat(num_ids, num_ids)) > _MOST_IDS:
+        return False
+    if labels.dtype.kind != "i":
+        return True
+    classes = np.unique(joined * (labels.max() + 1) + labels) % (labels.max() + 1)
+    return bool(np.median(np.unique(classes, return_counts=True)[1]) >= FEWEST_PERSONS)
 
 
 def _shares_labels(links: Indices, persons: Indices, labels: npt.NDArray[Any]) -> bool:

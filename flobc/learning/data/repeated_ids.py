@@ -166,8 +166,8 @@ def names_persons(name: str) -> bool:
 
 
 def names_ids(name: str) -> bool:
-    """Return whether a column's name means persons, their names, or ids of anything."""
-    return names_persons(name) or _ID_OR_NAME.fullmatch(split_words(name)) is not None
+    """Return whether a column's name means ids of anything, such as ``visit_id`` or ``case number``."""
+    return _ID_OR_NAME.fullmatch(split_words(name)) is not None
 
 
 def _count_persons(table: Table, name: str, labels: npt.NDArray[Any]) -> int:

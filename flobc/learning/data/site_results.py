@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from flobc.errors import UsageError
+from flobc.errors import DataError, UsageError
 from flobc.learning.data.disclosure import FEWEST_PERSONS
 from flobc.learning.data.division import TEST, DividingTask
 from flobc.learning.data.partitioning import list_members
@@ -105,14 +105,14 @@ def omit_small_sites(
 
 
 def withhold_rankings(
-    rows: Sequence[dict[str, Any]], task: Task, test: Examples | None, sites: npt.NDArray[np.str_] | None
+    rows: Sequence[dict[str, Any]], task: Task, test: Examples, sites: npt.NDArray[np.str_] | None
 ) -> list[dict[str, Any]]:
     """Return the rows of :func:`measure_all` without the metrics that describe too few persons with an outcome.
 
     With one event, the AUC is the rank of that person's risk. Loss and accuracy are means over all persons, and stay.
     """
-    labels = None if test is None or has_capability(task, PartitionedTask) else np.asarray(test.labels)
-    if labels is None or labels.ndim != 1 or labels.dtype.kind not in "iub" or not np.isin(labels, (0, 1)).all():
+    labels = _find_outcomes(task, test)
+    if labels is None:
         return list(rows)
     persons = task.get_division().persons if has_members(task, DividingTask) else ()
     tested = persons[TEST] if persons else np.arange(len(labels))
@@ -124,6 +124,19 @@ def withhold_rankings(
         return {name: value if name in _OF_ALL_PERSONS else math.nan for name, value in row.items()}
 
     return list(map(withhold, rows))
+
+
+def _find_outcomes(task: Task, test: Examples) -> npt.NDArray[Any] | None:
+    """Return the labels of a test set if each is 0 or 1, and otherwise None."""
+    if has_capability(task, PartitionedTask):
+        return None
+    try:
+        if np.ndim(test[:1].labels) != 1:  # masks are not read, because they may not fit the memory
+            return None
+        labels = np.asarray(test.labels)
+    except DataError:  # such as boxes, which make no array
+        return None
+    return labels if labels.dtype.kind in "iub" and np.isin(labels, (0, 1)).all() else None
 
 
 def measure_scripts(task: Task, vector: Vector, nodes: Examples) -> list[dict[str, Any]]:

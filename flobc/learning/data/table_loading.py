@@ -213,7 +213,7 @@ def _find_persons(
     if is_named or options.split_by:  # the user has said what belongs together
         return persons
 
-    keys = [each.to_unused(IDENTIFIER) if each.name == column else each for each in candidates]
+    keys = _list_inputs(table, options)
     numbers, linked_by = link_persons(table, keys, cohort.labels, persons.numbers)
     return replace(persons, numbers=numbers, linked_by=linked_by)
 

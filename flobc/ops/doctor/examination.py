@@ -1,6 +1,8 @@
 """Runs the checks for everything that the user has named: a directory, Kafka, Redis or ledgers."""
 
 from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
 
 from flobc.chain.local_system_directory import is_system_directory, list_processes
 from flobc.chain.run_directory import is_run_directory
@@ -17,7 +19,7 @@ from flobc.ops.doctor.local_system import (
 )
 from flobc.ops.doctor.redis import check_redis
 from flobc.ops.doctor.services import check_heads, check_serving
-from flobc.ops.doctor.target import DoctorTarget, find_rounds, learn_reconfigurations
+from flobc.ops.doctor.target import DoctorTarget, find_rounds, find_target, learn_reconfigurations
 from flobc.ops.doctor.training import check_participation, check_run
 from flobc.ops.local.data_coverage import find_system_coverage
 from flobc.runtime.disk_usage import measure_disk
@@ -31,14 +33,12 @@ def examine(target: DoctorTarget) -> Iterator[CheckResult]:
         yield check_store(measure_disk(target.root), target.root)
         yield from check_keys(target.root)
         if is_system_directory(target.root):
-            if not any(list_processes(target.root).values()):  # each server would only time out
-                yield CheckResult("problem", "processes", "none runs.", f"flobc up --dir {target.root}")
-                yield from check_health_issues(target.root)
-                yield from check_run(target.root)
-                return
             yield from check_processes(target.root)
             yield from check_coverage(find_system_coverage(target.root), "run all trainers of the genesis")
             yield from check_health_issues(target.root)
+            if _is_stopped(target, target.root):  # each server would only time out
+                yield from check_run(target.root)
+                return
         elif is_run_directory(target.root):
             yield from check_run(target.root)
 
@@ -62,3 +62,8 @@ def examine(target: DoctorTarget) -> Iterator[CheckResult]:
         if target.genesis is not None:
             yield from check_participation(target.ledgers, target.genesis, target.root, target.rounds)
             yield from check_open_round(target, target.genesis)
+
+
+def _is_stopped(target: DoctorTarget, root: Path) -> bool:
+    """Return whether no process of a system runs, and the user has named no other server."""
+    return not any(list_processes(root).values()) and target == replace(find_target(root), rounds=target.rounds)

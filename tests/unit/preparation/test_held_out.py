@@ -9,6 +9,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 from PIL import Image
+from torch.utils.data import DataLoader
 
 from flobc import Examples, Splits, split_three_ways
 from flobc.chain.local_system_directory import MARKER
@@ -180,6 +181,23 @@ def test_strangers_with_one_birthday_or_one_ward_in_their_ids_stay_apart():
     ids = [f"W{person % 40}-{person}" for person in EVERYONE]
     table = write("t.csv", EVERYONE, patient_id=ids, born=BIRTHS[::3][EVERYONE % 100])
     assert len(np.unique(np.concatenate(load_own(table, DataOptions("y")).persons))) == len(EVERYONE)
+
+
+@pytest.mark.parametrize(
+    ("column", "groups", "classes"), [("patient_id", 40, 2), ("sample_id", 12, 2), ("sample_id", 50, 50)]
+)
+def test_a_site_or_a_class_at_the_beginning_of_an_id_is_no_person(column, groups, classes):
+    ids = {column: [f"G{person % groups}-{person:04}" for person in EVERYONE]}
+    table = write("t.csv", EVERYONE, **ids, kind=[f"k{person % groups % classes}" for person in EVERYONE])
+    assert len(np.unique(np.concatenate(load_own(table, DataOptions("kind")).persons))) == len(EVERYONE)
+
+
+def test_a_schema_that_learns_from_the_date_of_birth_finds_the_same_persons():
+    table = write("t.csv", VISITS, 0.02, patient_id=ADMISSIONS, dob=BIRTHS)
+    first = load_own(table, DataOptions("y"))
+    again = load_own(table, DataOptions("y", encoding=first.encoding))
+    assert len(np.unique(np.concatenate(first.persons))) <= len(EVERYONE)
+    assert again.splits.test.digest() == first.splits.test.digest()
 
 
 def test_the_diagnosis_of_one_person_with_an_id_for_each_visit_is_not_encoded():
@@ -373,6 +391,13 @@ def test_a_site_with_four_events_has_no_auc():
     shown = withhold_rankings(rows, object(), Examples(np.zeros((40, 1)), labels), sites)
     assert [row["roc_auc"] for row in shown] == pytest.approx([0.7, np.nan, 0.7], nan_ok=True)
     assert [row["loss"] for row in shown] == [0.5] * 3
+
+
+def test_labels_that_make_no_array_keep_their_results():
+    rows = [{"site": "all", "examples": 2, "loss": 0.5, "map": 0.7}]
+    boxes = [(np.zeros(2, np.float32), {"boxes": np.zeros((size, 4))}) for size in (1, 2)]
+    test = Splits(*[DataLoader(boxes)] * 3).test
+    assert withhold_rankings(rows, object(), test, None) == rows
 
 
 def test_invalid_class_of_few_persons():
