@@ -85,13 +85,21 @@ def find_test_set(root: Path | None, task: Task, splits: Splits) -> HeldOut:
     """
     stored = None if root is None else _load(root)
     has_changed = stored is not None and stored["digests"][0] != splits.train.digest()
-    if stored is None and root is not None and is_system_directory(root) and has_members(task, DividingTask):
-        # FLoBC 3.0 has created this system, and divided single rows. Unless its encoding shows that, nodes now divide
-        # persons, which gives the same parts only if each has one example.
-        division = task.get_division()
-        num_examples = len(splits.train) + len(splits.validation) + len(splits.test)
-        has_changed = not division.divides_rows and division.count_persons() < num_examples
+    if stored is None and root is not None and is_system_directory(root):  # FLoBC 3.0 has created this system
+        has_changed = differs_from_single_rows(task, splits)
     return hold_out(root, task, splits, has_changed=has_changed)
+
+
+def differs_from_single_rows(task: Task, splits: Splits) -> bool:
+    """Return whether the loaded data may have other parts than FLoBC 3.0 gave it.
+
+    That release divided single rows. Dividing persons gives the same parts only if each has one example.
+    """
+    if not has_members(task, DividingTask):
+        return False
+    division = task.get_division()
+    num_examples = len(splits.train) + len(splits.validation) + len(splits.test)
+    return not division.divides_rows and division.count_persons() < num_examples
 
 
 def _compute_digests(splits: Splits) -> list[str]:

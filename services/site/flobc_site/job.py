@@ -53,6 +53,7 @@ from flobc.preparation.genesis_builder import (
     validate_same_model,
 )
 from flobc.preparation.held_out import hold_out
+from flobc.preparation.stored_encoding import differs_from_single_rows
 from flobc.protocol.encoding import decode
 from flobc.studies.results.figures import SiteFigures
 from flobc.studies.results.measuring import Alone, SiteData, describe_site, measure_script, measure_site, read_origin
@@ -155,6 +156,10 @@ class Job:
             min_patients=self.plan.min_patients,
             alone=self._plan_training_alone() if compares_with_local_training else None,
         )
+
+    def groups_rows(self) -> bool:
+        """Return whether the site's data may be divided otherwise than by FLoBC 3.0."""
+        return differs_from_single_rows(self.task, self._splits)
 
     def _hold_out(self) -> Splits:
         """Return the site's data without the test examples that are also training examples."""

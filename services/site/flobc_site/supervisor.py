@@ -89,6 +89,8 @@ _LOG_TAIL_BYTES = 8192
 _MAX_PROBLEMS = 20
 _USED_DATA = "used-data"
 """The folder with an empty file for each digest of the data set with which the nodes have run."""
+_DIVIDES_PERSONS = "divides-persons"
+"""An empty file. A study that FLoBC 3.0 has begun lacks it, and has trained on a division of single rows."""
 _FIRST_VECTORS_CHECKED = "first-vectors-checked"
 
 logger = logging.getLogger("flobc.supervisor")
@@ -144,6 +146,8 @@ class Supervisor:
         """
         if not self._has_result:
             self._require_approved_data()
+            if not (self._work / _USED_DATA).exists():
+                write_atomically(self._work / _DIVIDES_PERSONS, [])
             write_atomically(self._work / _USED_DATA / self._plan.data, [])
 
         for name in NODES:
@@ -417,8 +421,11 @@ class Supervisor:
     def _measure(self, model: Vector) -> SiteMeasurement:
         """Return the site's statistics. A failure leaves a gap in the results, but the site still gets its model."""
         # The folder has one file for each version of the data set with which the nodes have run.
-        has_changed_data = len(list((self._work / _USED_DATA).glob("[!.]*"))) > 1
+        num_versions = len(list((self._work / _USED_DATA).glob("[!.]*")))
+        has_changed_data = num_versions > 1
         try:
+            if num_versions and not (self._work / _DIVIDES_PERSONS).exists():
+                has_changed_data |= self._job.groups_rows()
             return SiteMeasurement(figures=self._job.measure(model), has_changed_data=has_changed_data)
         except Exception as error:  # the task's own metrics run here
             logger.error("the model cannot be measured", exc_info=error)
