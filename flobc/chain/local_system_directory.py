@@ -244,7 +244,8 @@ def is_served(root: Path) -> bool:
 
 def shares_disk_with_kafka(root: Path) -> bool:
     """Return whether a system's own Kafka is on its disk. Kafka gives that another size than ``df`` does."""
-    return (root / "kafka").exists() and (root / "kafka").stat().st_dev == root.stat().st_dev
+    data = root / "kafka" / "data"
+    return data.exists() and data.stat().st_dev == root.stat().st_dev
 
 
 def list_processes(root: Path) -> dict[str, int | None]:
