@@ -47,9 +47,10 @@ def link_persons(
     linking = []
     for name, keys in _list_keys(table, names) if labels.ndim == 1 else ():
         links = number_equal(key or row for row, key in enumerate(keys))
-        if _shares_labels(links, persons, labels) and _are_persons(
-            joined := join_persons(persons, links), persons, labels
-        ):
+        if not _shares_labels(links, persons, labels):
+            continue
+        joined = join_persons(persons, links)
+        if _are_persons(joined, persons, labels):
             persons = joined
             linking.append(name)
     return persons, list(dict.fromkeys(linking))
@@ -62,9 +63,12 @@ def _list_keys(table: Table, names: Sequence[str]) -> Iterator[tuple[str, list[s
         return map_cells(read_ids(table, name), lambda each: " ".join(_DIGITS.findall(each)[part]))
 
     for name in names:
-        if names_persons(name) or _NAME.fullmatch(split_words(name)):
+        if _NAME.fullmatch(split_words(name)):
             yield name, read_ids(table, name)
-            yield name, read_numbers(name, slice(None))  # P-17 is P17
+        elif names_persons(name):
+            # Plain numbers have one spelling, and ``recognise_id`` knows whether each file only counts its rows.
+            if not "".join(read_ids(table, name)).isdecimal():
+                yield name, read_numbers(name, slice(None))  # P-17 is P17
         elif names_ids(name) and not any(map(names_persons, names)):
             yield name, read_numbers(name, slice(-1))  # the visit P17-V2 belongs to P17
 
