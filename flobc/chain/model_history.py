@@ -17,10 +17,9 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from flobc.adapters.redis.stores import LedgerStores
-from flobc.errors import DataError, PayloadFault, TransientError
-from flobc.learning.task_api.model_digest import compute_model_digest
-from flobc.learning.task_api.model_spec import build_step_coding
+from flobc.errors import DataError, TransientError
 from flobc.learning.task_api.task import Vector
+from flobc.node.step_replay import StepReplay
 from flobc.ports.ledger_client import ModelSource
 from flobc.ports.step_prefetch import StepPrefetch, fetch_step
 from flobc.ports.stores import ModelEntry
@@ -92,7 +91,8 @@ class ModelHistory:
         self._validators = validators
         self._on_fetch = on_fetch
 
-        self._coding = build_step_coding(genesis)
+        self._replay = StepReplay(genesis)
+        self._coding = self._replay.coding
         self._initial_entry = ModelEntry(0, genesis.first_vectors, None)
         self.longest_interval = choose_interval(self._coding.steps_per_model)
         self.interval = self.longest_interval
@@ -290,20 +290,9 @@ class ModelHistory:
         if path is None or model is None:
             return None
 
-        for entry in path.entries:
-            if entry.step is None:
-                continue
-            step = self._stores.steps.get(entry.step)
-            if step is None:
-                return None
-            try:
-                self._coding.apply(model, step, out=model)
-            except PayloadFault as fault:
-                raise DataError(f"The step of block {entry.height} is damaged ({fault}).") from fault
-
-        if compute_model_digest(model, self._genesis.model.chunk_size, self._genesis.version) != digest:
-            raise DataError(f"The steps after block {path.snapshot.height} do not give the model of block {height}.")
-        return model
+        steps = (self._stores.steps.get(entry.step) for entry in path.entries if entry.step is not None)
+        failure = f"The steps after block {path.snapshot.height} do not give the model of block {height}."
+        return self._replay.apply(model, steps, digest, failure=failure, overwrite=True)
 
     def _try_compute(self, digest: bytes) -> Vector | None:
         try:

@@ -15,8 +15,7 @@ from typing import TYPE_CHECKING
 
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
 from flobc.adapters.filesystem.stores import MAX_BLOCK_BYTES, FileModels, FileSteps
-from flobc.errors import DataError, PayloadFault, RemoteProtocolError
-from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.errors import DataError, RemoteProtocolError
 from flobc.node.retention import CHECKPOINT_ROUNDS, is_large
 from flobc.protocol.blocks import Block, Header
 from flobc.protocol.encoding import decode, encode
@@ -149,18 +148,8 @@ class ValidatorModels(FileModels):
 
     def _apply_steps(self, model: Vector, step_digests: list[bytes], digest: bytes) -> Vector | None:
         """Overwrite ``model`` with the one that these steps lead to, and check it. Return None if a step is missing."""
-        from flobc.learning.task_api.model_spec import build_step_coding  # noqa: PLC0415 - it loads numpy
+        from flobc.node.step_replay import StepReplay  # noqa: PLC0415 - it loads numpy
 
-        coding = build_step_coding(self._genesis)
-        steps = FileSteps(self._validator_directory / "steps")
-        if not all(map(steps.has, step_digests)):
-            return None
-
-        with suppress(PayloadFault):
-            for step_digest in step_digests:
-                coding.apply(model, steps.get(step_digest) or b"", out=model)
-            if compute_model_digest(model, coding.chunk_size) == digest:
-                return model
-        raise DataError(
-            f"The steps in {self._validator_directory} do not lead to model {digest.hex()[:12]}; fetch it again."
-        )
+        steps = map(FileSteps(self._validator_directory / "steps").get, step_digests)
+        failure = f"The steps in {self._validator_directory} do not lead to model {digest.hex()[:12]}; fetch it again."
+        return StepReplay(self._genesis).apply(model, steps, digest, failure=failure, overwrite=True)

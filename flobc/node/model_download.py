@@ -14,11 +14,10 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple, Protocol
 
-from flobc.errors import DataError, PayloadFault
-from flobc.learning.task_api.model_digest import compute_model_digest
-from flobc.learning.task_api.model_spec import build_step_coding
+from flobc.errors import DataError
 from flobc.learning.task_api.task import Vector
 from flobc.node.retention import is_large
+from flobc.node.step_replay import StepReplay
 from flobc.ports.ledger_client import MAX_PAGE, LedgerPeer
 from flobc.ports.step_prefetch import StepPrefetch, fetch_step
 from flobc.protocol.blocks import Header, compute_header_digest
@@ -74,11 +73,11 @@ class ModelUpdater:
         *,
         on_fetch: Callable[[str, int], None] = lambda _form, _size_bytes: None,
     ) -> None:
-        self._genesis = genesis
         self._ledger = ledger
         self._store = saved
         self._on_fetch = on_fetch
-        self._coding = build_step_coding(genesis)
+        self._replay = StepReplay(genesis)
+        self._coding = self._replay.coding
 
         self._lock = threading.Lock()
         self._save_lock = threading.Lock()
@@ -150,11 +149,7 @@ class ModelUpdater:
             return None
 
         header, model = stored
-        return _BlockModel(header, model) if self._is_model_of(model, header) else None
-
-    def _is_model_of(self, model: Vector, header: Header) -> bool:
-        spec = self._genesis.model
-        return len(model) == spec.size and compute_model_digest(model, spec.chunk_size) == header.model
+        return _BlockModel(header, model) if self._replay.is_model(model, header.model) else None
 
     def _advance(self, last: _BlockModel, head: Header) -> Vector | None:
         """Return the model of ``head``, computed by applying the blocks' steps to the ``last`` known model.
@@ -166,33 +161,31 @@ class ModelUpdater:
 
         try:
             digests = self._list_steps(last.header, head)
-            model = None if digests is None else self._apply_steps(last, digests)
-            if model is not None and not self._is_model_of(model, head):
-                raise DataError(f"they do not give the model of block {head.height}")
-        except (DataError, PayloadFault) as error:
+            return None if digests is None else self._apply_steps(last, digests, head)
+        except DataError as error:
             height = last.header.height
             logger.warning("Cannot use the steps after block %d; fetching the whole model: %s", height, error)
             return None
-        return model
 
-    def _apply_steps(self, last: _BlockModel, digests: list[bytes]) -> Vector | None:
+    def _apply_steps(self, last: _BlockModel, digests: list[bytes], head: Header) -> Vector | None:
         """Fetch steps and apply them in order. Return None if the ledgers lack one."""
 
         def fetch(digest: bytes) -> bytes | None:
             return fetch_step(self._ledger, digest, self._coding.size_bytes, self._prefetch)
 
-        model = last.model
-        output_buffer = None  # the first step needs new memory, because trainings may still use the old model
-        with ThreadPoolExecutor(FETCHERS, "flobc-steps") as executor:
-            for step in executor.map(fetch, digests):
-                if step is None:
-                    executor.shutdown(cancel_futures=True)
-                    logger.info("the ledgers lack a step after block %d; fetching the whole model", last.header.height)
-                    return None
-
+        def count(step: bytes | None) -> bytes | None:
+            if step is not None:
                 self._on_fetch("step", len(step))
-                model = self._coding.apply(model, step, output_buffer)
-                output_buffer = model
+            return step
+
+        failure = f"they do not give the model of block {head.height}"
+        with ThreadPoolExecutor(FETCHERS, "flobc-steps") as executor:
+            # The last model is not overwritten, because trainings may still use it.
+            steps = map(count, executor.map(fetch, digests))
+            model = self._replay.apply(last.model, steps, head.model, failure=failure)
+            if model is None:
+                executor.shutdown(cancel_futures=True)
+                logger.info("the ledgers lack a step after block %d; fetching the whole model", last.header.height)
         return model
 
     def _list_steps(self, last: Header, head: Header) -> list[bytes] | None:
