@@ -34,7 +34,8 @@ from flobc.learning.task_api.task import Evaluation, Examples, Task, TrainSettin
 from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.learning.task_api.validation_budget import count_reference_steps, get_sample_size, sample_evenly
 from flobc.node.aggregation import Aggregated
-from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_metric
+from flobc.node.learning_engine import LearningEngine, encode_metric
+from flobc.node.memo import ByteBoundedMemo
 from flobc.node.novelty import PublicDirections
 from flobc.node.reference_data import ReferenceData
 from flobc.node.seeds import derive_seed

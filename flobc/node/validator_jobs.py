@@ -15,7 +15,8 @@ from flobc.learning.task_api.task import Evaluation, Examples, Vector
 from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.learning.task_api.validation_budget import get_sample_size, sample_evenly
 from flobc.node.joint_score_measurement import References, assess
-from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_metric, to_micros
+from flobc.node.learning_engine import LearningEngine, encode_metric, to_micros
+from flobc.node.memo import ByteBoundedMemo
 from flobc.node.novelty import PublicDirections
 from flobc.node.plugin_calls import build_train
 from flobc.node.seeds import derive_seed

@@ -18,8 +18,9 @@ import numpy as np
 from flobc.learning.task_api.capabilities import PartitionedTask, has_capability
 from flobc.learning.task_api.common_examples import CommonExamples
 from flobc.learning.task_api.task import Examples, TrainSettings, Vector, concatenate
-from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine
+from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
+from flobc.node.memo import ByteBoundedMemo
 from flobc.node.plugin_calls import build_train, view_read_only
 from flobc.node.seeds import derive_seed
 from flobc.node.trainer import TrainerContext, TrainerSpec, UpdateMaker

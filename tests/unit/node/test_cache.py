@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flobc.node.learning_engine import ByteBoundedMemo
+from flobc.node.memo import ByteBoundedMemo
 
 
 def never() -> bytes:
