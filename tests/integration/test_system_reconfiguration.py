@@ -97,8 +97,9 @@ def test_operators_change_rules_and_remove_a_trainer(system: WholeSystem, tmp_pa
     for index in range(2):
         ask(capsys, *approve(index, "--yes"))
     system.wait_for_blocks(2)
-    waiting = ask(capsys, "ops", "reconfigure", "status", ledger)
-    assert (sum(map(bool, waiting["approvals"].values())), waiting["scheduled_plan"]) == (2, None)
+    for source in (ledger, root):
+        waiting = ask(capsys, "ops", "reconfigure", "status", source)
+        assert (sum(map(bool, waiting["approvals"].values())), waiting["scheduled_plan"]) == (2, None)
 
     height = ask(capsys, *approve(2, "--yes", "--wait"))["in_force_after_block"]
     system.wait_for_height(height + 2)

@@ -77,8 +77,9 @@ def test_a_system_without_its_blocks_starts_unless_a_plan_may_contradict_the_req
 
 
 def test_a_system_that_had_an_explorer_can_run_without_it(root: Path) -> None:
-    assert up(root, "--no-explorer") == 0
-    assert ("explorer", 0) not in load_plan(root).list_nodes()
+    for options in (["--no-explorer"], []):  # the next start remembers it
+        assert up(root, *options) == 0
+        assert ("explorer", 0) not in load_plan(root).list_nodes()
 
 
 def test_invalid_budget_in_the_environment(root: Path, capsys, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.adapters.prometheus import Metrics
-from flobc.cli.commands.status import describe_stores
+from flobc.cli.commands.status import describe_stores, find_stores
 from flobc.ports.stores import Usage
 from flobc.ports.telemetry import SILENCE
 from flobc.runtime import disk_usage as subject
@@ -157,6 +157,21 @@ def test_the_newest_measurement_of_all_services_counts(tmp_path: Path, monkeypat
         capacity.save()
     actual = find_records(tmp_path)
     assert actual["redis"].usage.used_bytes == 10
+
+
+def test_the_disk_that_a_system_shares_with_its_kafka_has_one_size(tmp_path: Path) -> None:
+    node = tmp_path / "nodes" / "ledger-0"
+    node.mkdir(parents=True)
+    monitor = DiskUsageMonitor(SILENCE, node)
+    monitor.note([Usage("disk", 10, 100), Usage("kafka", 15, 105), Usage("redis", 1, 8)])
+    monitor.save()
+
+    def read_sizes():
+        return {name: record.usage.limit_bytes for name, record in find_stores(tmp_path).items()}
+
+    assert read_sizes() == {"disk": 100, "kafka": 105, "redis": 8}  # a Kafka elsewhere has its own disk
+    (tmp_path / "kafka" / "data").mkdir(parents=True)
+    assert read_sizes() == {"disk": 100, "kafka": 100, "redis": 8}
 
 
 def test_a_disk_is_measured_as_df_does(tmp_path: Path) -> None:
