@@ -84,9 +84,11 @@ from flobc_validator.best_model_keeper import BestModelKeeper
 from flobc_validator.journaled_payloads import JournaledPayloads
 from flobc_validator.log_recovery import LogRecovery
 from flobc_validator.reading_stores import open_reading_stores
-from flobc_validator.scoring_pool import ScoringProcesses, watch_workers
+from flobc_validator.scoring_pool import watch_workers
+from flobc_validator.scoring_processes import ScoringProcesses
 from flobc_validator.tracing import TracedLog, TracedScorer, ValidatorTraces
 from flobc_validator.trigger_monitor import TriggerMonitor
+from flobc_validator.vector_keeper import VectorKeeper
 
 OnCertified = Callable[[Block, Header, ChainParams], None]
 """Gets a certified block, its parent, and the params of its round."""
@@ -140,7 +142,9 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop, pools: PoolFacto
         # Serve the stores to other nodes. The server starts before Kafka answers, and reports that it is not ready.
         # ``access`` decides which clients may fetch which vector, because the optimiser's state can be private.
         access = VectorAccess(genesis, runs_plugins=bool(settings.allow_rules))
-        server = _build_server(settings, genesis, stores, snapshot_store, vectors=scorer, access=access, loop=loop)
+        server = _build_server(
+            settings, genesis, stores, snapshot_store, vectors=scorer.vectors, access=access, loop=loop
+        )
         cleanup.callback(server.stop, SERVER_STOP_S)
         address = server.start(settings.listen)
         logger.info("serving payloads, steps and models on %s", address)
@@ -198,7 +202,7 @@ def _build_server(
     stores: ValidatorStores,
     snapshots: Snapshots,
     *,
-    vectors: ScoringProcesses,
+    vectors: VectorKeeper,
     access: VectorAccess,
     loop: EventLoop,
 ) -> BlobServer:
@@ -265,15 +269,17 @@ def _collect_parts(
     # Before that, they store a checkpoint, because no restart can replay these updates afterwards.
     reading = stores.reading
     if reading is not None:
-        reading = replace(reading, drop_sessions=scorer.drop_sessions, release_updates=scorer.store_checkpoint)
+        reading = replace(
+            reading, drop_sessions=scorer.pool.drop_sessions, release_updates=scorer.vectors.store_checkpoint
+        )
 
     return ServiceParts(
         chain=chain,
         identity=identity,
         scorer=scorer,
-        payloads=JournaledPayloads(stores.payloads, scorer.journal),
+        payloads=JournaledPayloads(stores.payloads, scorer.vectors.journal),
         seals=stores.seals,
-        caches=scorer,
+        caches=scorer.vectors,
         topics=topics,
         snapshots=snapshots,
         start=start,
@@ -289,11 +295,11 @@ def _collect_parts(
 
 
 def _build_block_handler(scorer: ScoringProcesses, settings: ValidatorSettings, loop: EventLoop) -> OnCertified:
-    """Return a function that tells the scorer about a block, and has the block's model tested for backdoors."""
+    """Return a function that adds a block to the journal, and has the block's model tested for backdoors."""
     monitor = TriggerMonitor(scorer.measure_triggers, loop.scheduler, loop.metrics, settings.data / BACKDOORS_FILE_NAME)
 
     def on_certified(block: Block, parent: Header, params: ChainParams) -> None:
-        scorer.on_certified(block, parent, params)
+        scorer.vectors.on_certified(block, parent, params)
         monitor.on_block(block.header)
 
     return on_certified
@@ -319,7 +325,7 @@ def _run_until_stopped(
         service.limit_steps(steps_per_model)
         mark_ready("scorer")
 
-    watch_workers(scorer.list_workers, loop)
+    watch_workers(scorer.pool.list_workers, loop)
     loop.scheduler.submit("prepare", scorer.prepare, duration_ms=0, done=on_scorer_prepared)
     service.run(on_caught_up=lambda: mark_ready("log"), on_stop=scorer.close)
 

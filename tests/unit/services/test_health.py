@@ -33,7 +33,8 @@ from flobc.runtime.event_loop import Topics
 from flobc.runtime.health_issues import ISSUES_FILE_NAME, HealthIssues
 from flobc.runtime.participation_monitor import ParticipationMonitor, compute_quiet_span
 from flobc.runtime.settings import ValidatorSettings
-from flobc_validator.scoring_pool import ScoringProcesses, _explain
+from flobc_validator.scoring_processes import ScoringProcesses
+from flobc_validator.worker_jobs import explain
 from tests.support.dialogue import Chain, build_joint_params, build_params
 from tests.support.gappy_task import TRAINING_PLACE
 from tests.support.hand_scheduler import HandScheduler
@@ -313,7 +314,7 @@ class EndingWorkers(Metrics):
     def time_job(self, job: str) -> AbstractContextManager[None]:
         if job == "explain" and not self.has_killed:
             self.has_killed = True
-            for worker in self.processes.list_workers():
+            for worker in self.processes.pool.list_workers():
                 os.kill(worker, signal.SIGKILL)
         return super().time_job(job)
 
@@ -370,5 +371,5 @@ def test_data_that_cannot_be_read_again_keeps_no_evaluation_back(monkeypatch: py
         raise DataError("There is no file table.csv; check the path.")
 
     worker = SimpleNamespace(find_nonfinite_value=find_nonfinite_value)
-    monkeypatch.setattr("flobc_validator.scoring_pool._worker", worker, raising=False)
-    assert "because its data cannot be searched (There is no file table.csv" in str(_explain())
+    monkeypatch.setattr("flobc_validator.worker_jobs._worker", worker, raising=False)
+    assert "because its data cannot be searched (There is no file table.csv" in str(explain())

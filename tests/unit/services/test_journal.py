@@ -24,9 +24,9 @@ from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import build_closed_round, build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.runtime.settings import ValidatorSettings
-from flobc_validator import requested_checkpoints, scoring_pool, scoring_worker
+from flobc_validator import requested_checkpoints, scoring_worker, vector_keeper, worker_jobs
 from flobc_validator.journaled_payloads import JournaledPayloads
-from flobc_validator.scoring_pool import ScoringProcesses
+from flobc_validator.scoring_processes import ScoringProcesses
 
 ROUNDS = 5
 INTERVAL = 3
@@ -40,14 +40,14 @@ class InlinePool:
     """Builds a pool whose worker is this process. A new pool has lost the worker's memory."""
 
     def build(self, _workers: int, begin: Any) -> InlinePool:
-        scoring_pool._worker = scoring_worker._load_worker(*begin.args)
+        worker_jobs._worker = scoring_worker._load_worker(*begin.args)
         return self
 
     def call(self, function: Callable[..., Any], *arguments: object) -> Any:
         return function(*arguments)
 
     def kill(self) -> None:
-        del scoring_pool._worker
+        del worker_jobs._worker
 
 
 class Validator:
@@ -69,7 +69,9 @@ class Validator:
         data = self.data
         settings = ValidatorSettings(genesis=data, data=data, kafka="nowhere:1", key=data / "key", index=0, shards=4)
         self.scorer = ScoringProcesses(settings, self.genesis, Metrics(), InlinePool())
-        self.payloads = JournaledPayloads(FilePayloads(self.data / "payloads", fsync=False), self.scorer.journal)
+        self.payloads = JournaledPayloads(
+            FilePayloads(self.data / "payloads", fsync=False), self.scorer.vectors.journal
+        )
 
     def restart(self) -> None:
         self.scorer.close()
@@ -85,13 +87,13 @@ class Validator:
     def advance_to(self, last: int, *, best: int = 0) -> None:
         """Do what the service does for each round. It deletes each update as early as possible."""
         for block in self.chain.blocks[self.height : last]:
-            if not any(item.block == block for item in self.scorer.journal.rounds):
+            if not any(item.block == block for item in self.scorer.vectors.journal.rounds):
                 self.aggregate(block.height)
-            self.scorer.on_certified(block, self.headers[self.height], self.genesis.params)
+            self.scorer.vectors.on_certified(block, self.headers[self.height], self.genesis.params)
             self.height = block.height
 
-            self.scorer.keep_models(frozenset({*block.header.vectors, self.headers[best].model}))
-            self.scorer._disk_work.submit(lambda: None).result()
+            self.scorer.vectors.keep_models(frozenset({*block.header.vectors, self.headers[best].model}))
+            self.scorer.vectors._disk_work.submit(lambda: None).result()
             self.payloads.drop(block.body.updates)
 
     def list_checkpoints(self) -> list[int]:
@@ -111,7 +113,7 @@ def large_vectors(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retention, "LARGEST_SMALL_SIZE", 0)
     monkeypatch.setattr(scoring_worker, "OVERWRITTEN_BYTES", 0)
     monkeypatch.setattr(scoring_worker, "prepare_worker", lambda: None)  # it would limit this process's threads
-    monkeypatch.setattr(scoring_pool, "CHECKPOINT_ROUNDS", INTERVAL)
+    monkeypatch.setattr(vector_keeper, "CHECKPOINT_ROUNDS", INTERVAL)
 
 
 @pytest.mark.parametrize("overwritten_bytes", [0, 1 << 30])
@@ -206,7 +208,7 @@ def test_a_peer_gets_all_vectors_of_the_newest_block(chain: RunResult, tmp_path:
         validator.advance_to(2)
         assert validator.list_checkpoints() == [0]
 
-        residual = scorer.get(validator.headers[2].vectors[-1])
+        residual = scorer.vectors.get(validator.headers[2].vectors[-1])
         assert compute_encoded_digest(memoryview(residual.read(0, 4000)), 256) == validator.headers[2].vectors[-1]
         assert validator.list_checkpoints() == [0, 2]
 
@@ -216,7 +218,7 @@ def test_a_peer_gets_the_newest_model_even_if_no_checkpoint_can_be_stored(chain:
     validator.advance_to(2)
     validator.scorer.close()
 
-    assert validator.scorer.get(validator.headers[2].model) is not None
+    assert validator.scorer.vectors.get(validator.headers[2].model) is not None
     assert validator.list_checkpoints() == [0]
 
 
@@ -235,10 +237,10 @@ def test_after_a_checkpoint_no_settled_update_is_needed(chain: RunResult, tmp_pa
     validator.advance_to(2)
     validator.scorer.close()
     with pytest.raises(TransientError):
-        validator.scorer.store_checkpoint()
+        validator.scorer.vectors.store_checkpoint()
 
     validator.start()
-    validator.scorer.store_checkpoint()
+    validator.scorer.vectors.store_checkpoint()
     shutil.rmtree(tmp_path / "payloads")
     validator.restart()
     validator.advance_to(ROUNDS)
@@ -268,7 +270,7 @@ def test_a_client_cannot_cause_a_checkpoint_at_each_block(
     with closing(validator.scorer) as scorer:
         for height in (1, 2, 3):
             validator.advance_to(height)
-            assert scorer.get(validator.headers[height].model) is not None
+            assert scorer.vectors.get(validator.headers[height].model) is not None
             newest_checkpoints.append(validator.list_checkpoints()[-1])
     assert newest_checkpoints == [1, 1, 1]
 

@@ -28,9 +28,9 @@ from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.roles.duty_types import Assess, EvaluateBase
 from flobc.runtime.health_issues import COMMON_EXAMPLES_WARNING_FILE, read_health_issues
 from flobc.runtime.settings import ValidatorSettings
-from flobc_validator import scoring_pool
+from flobc_validator import worker_jobs
 from flobc_validator.reading_stores import open_reading_stores
-from flobc_validator.scoring_pool import ScoringProcesses
+from flobc_validator.scoring_processes import ScoringProcesses
 from flobc_validator.scoring_worker import load_common_examples
 from tests.support.dialogue import digest, identity
 from tests.support.payloads import build_payload
@@ -67,7 +67,7 @@ def test_a_worker_finds_what_this_process_finds_and_a_killed_one_is_replaced(
     expected = LocalScorer(engine, build_shards(RUN, TASK).validators[1], public).evaluate(DUTY)
     processes.prepare()
     assert processes.evaluate(DUTY) == expected
-    for worker in map(psutil.Process, processes.list_workers()):
+    for worker in map(psutil.Process, processes.pool.list_workers()):
         worker.kill()
     with pytest.raises(TransientError, match="a new one replaces it"):
         processes.evaluate(DUTY)
@@ -103,9 +103,9 @@ def test_a_late_validator_computes_the_newest_blocks_from_their_updates(tmp_path
     try:
         parent = build_initial_state(genesis).head.header
         for block in result.blocks:
-            processes.on_certified(block, parent, genesis.params)
+            processes.vectors.on_certified(block, parent, genesis.params)
             parent = block.header
-        processes.keep_models(frozenset())  # as after a block that makes the first model too old
+        processes.vectors.keep_models(frozenset())  # as after a block that makes the first model too old
         with nullcontext() if has_payloads else pytest.raises(NotFoundError):
             processes.evaluate(EvaluateBase(parent.height, parent.model))
     finally:
@@ -135,16 +135,16 @@ def test_two_workers_compute_what_one_does_although_one_dies_between_its_jobs(
         ScoringProcesses(build_settings(data).model_copy(update={"scorers": count}), genesis, Metrics())
         for count in (1, 2)
     )
-    call_each = two._call_each
-    fatal = [scoring_pool._compare] if aggregator == "median" else [scoring_pool._add]
+    call_each = two.pool.call_each
+    fatal = [worker_jobs.compare] if aggregator == "median" else [worker_jobs.add]
 
     def kill_first(work, arguments):
         if work in fatal:
             fatal.clear()
-            psutil.Process(two.list_workers()[1]).kill()
+            psutil.Process(two.pool.list_workers()[1]).kill()
         return call_each(work, arguments)
 
-    monkeypatch.setattr(two, "_call_each", kill_first)
+    monkeypatch.setattr(two.pool, "call_each", kill_first)
     try:
         two.prepare()
         with pytest.raises(TransientError, match="a new one replaces it"):
@@ -159,7 +159,7 @@ def test_two_workers_compute_what_one_does_although_one_dies_between_its_jobs(
 def can_read(payload: Payload, recipients: tuple[bytes, ...]) -> bool:
     """This runs in a worker. With recipients, it uses no stored secret of the update."""
     try:
-        return list(scoring_pool._worker.engine.reader.read(payload, recipients)) == [b"update"]
+        return list(worker_jobs._worker.engine.reader.read(payload, recipients)) == [b"update"]
     except NotFoundError:
         return False
 
@@ -175,12 +175,12 @@ def test_every_worker_forgets_the_sessions_of_a_deleted_key_although_another_has
     chunks = encrypt_chunks([b"update"], trainer, build_context(bytes(32), trainer.public_key, 0, 0), recipients)
     jobs = dict.fromkeys(range(2), (build_payload(base_height=0, chunks=chunks), recipients))
     with closing(ScoringProcesses(settings, genesis, Metrics())) as processes:
-        assert processes._call_each(can_read, jobs) == [True, True]
+        assert processes.pool.call_each(can_read, jobs) == [True, True]
         stores.drop_keys(2)
-        assert processes._call_each(can_read, jobs) == [True, True], "the sessions are still in memory"
-        psutil.Process(processes.list_workers()[0]).kill()
-        processes.drop_sessions()
-        assert processes._call_each(can_read, jobs) == [False, False]
+        assert processes.pool.call_each(can_read, jobs) == [True, True], "the sessions are still in memory"
+        psutil.Process(processes.pool.list_workers()[0]).kill()
+        processes.pool.drop_sessions()
+        assert processes.pool.call_each(can_read, jobs) == [False, False]
 
 
 def test_a_validator_takes_only_the_common_examples_that_the_genesis_names(tmp_path: Path) -> None:

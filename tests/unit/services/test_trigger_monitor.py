@@ -19,7 +19,7 @@ from flobc.ports.telemetry import Meter
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.runtime.health_issues import BACKDOORS_FILE_NAME
 from flobc.runtime.settings import ValidatorSettings
-from flobc_validator.scoring_pool import ScoringProcesses
+from flobc_validator.scoring_processes import ScoringProcesses
 from flobc_validator.trigger_monitor import TriggerMonitor
 from tests.support.hand_scheduler import HandScheduler
 from tests.support.settings import make_settings
