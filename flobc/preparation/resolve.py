@@ -39,6 +39,7 @@ from flobc.config.value_types import NO_SIZES, NO_TRAINERS, SHARD_SIZES
 from flobc.errors import DataError, MissingExtraError, ParameterError, UsageError
 from flobc.learning.data.partitioning import BY_SITE, parse_scheme
 from flobc.learning.data.task_uri import validate_paths
+from flobc.learning.task_api.calls import describe_lost_capabilities
 from flobc.learning.task_api.capabilities import (
     LoopDeclaringTask,
     PartitionedTask,
@@ -78,6 +79,7 @@ from flobc.protocol.quorum import get_fault_tolerance
 from flobc.protocol.update_protection import validate_protection
 from flobc.text.did_you_mean import suggest
 from flobc.text.formatting import show_count
+from flobc.text.warning_once import warn_once
 
 DEFAULT = "default"
 TASK = "the task"
@@ -364,6 +366,9 @@ def _list_training(task: Task) -> dict[str, Any]:
 def _get_checked_suggestions(task: Task, trainers: int, user_values: Given, *, is_private: bool = False) -> Given:
     """Return the task's suggestions, and refuse a value of the user that the task would ignore."""
     validate_capabilities(task)
+    for warning in describe_lost_capabilities(task):
+        warn_once(warning)
+
     suggestions = task.suggest_settings(trainers) if has_capability(task, SuggestingTask) else Suggestions()
 
     ignore_reasons = dict(suggestions.unread)

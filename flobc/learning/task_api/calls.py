@@ -38,6 +38,35 @@ def is_replaced(kind: type, single: str, many: str) -> bool:
     return hasattr(kind, many)
 
 
+_LOST_BY_REPLACING = {
+    "train": {"train_many": "training several models in one pass"},
+    "evaluate": {
+        "measure": "all metrics but the accuracy",
+        "evaluate_with_metric": "its choice of the chain's metric",
+        "predict_outcomes": "discrimination and calibration on a results page",
+        "segment": "pictures of masks",
+        "list_advice": "the comparison with a constant answer",
+        "judge_many": "scoring with the shard's own BatchNorm statistics",
+        "evaluate_many": "scoring several models in one pass",
+    },
+}
+"""For each basic method: the methods that must agree with it, and what a task loses if one of them is not used."""
+
+
+def describe_lost_capabilities(task: Task) -> list[str]:
+    """Return a warning for each basic method that a user's subclass replaces, if that turns inherited methods off."""
+    warnings = []
+    for single, dependents in _LOST_BY_REPLACING.items():
+        lost = [f"{effect} ({many})" for many, effect in dependents.items() if is_replaced(type(task), single, many)]
+        is_shipped = str(getattr(getattr(task, single), "__module__", "")).startswith("flobc.")
+        if lost and not is_shipped:  # the manual says what a shipped task can do
+            warnings.append(
+                f"The task {task.name} replaces {single}, so inherited methods that would ignore this are not used. "
+                f"Unless its class replaces them too, it loses: {'; '.join(lost)}."
+            )
+    return warnings
+
+
 def has_train_many(task: Task) -> TypeGuard[BatchedTask]:
     """Return whether ``task`` has a ``train_many`` that trains as its ``train`` does."""
     return has_capability(task, BatchedTask) and not is_replaced(type(task), "train", "train_many")

@@ -14,11 +14,20 @@ from torch.nn.functional import cross_entropy
 from flobc import run
 from flobc.errors import UsageError
 from flobc.learning.data.partitioning import split_three_ways
+from flobc.learning.frameworks.pytorch.personalized_task import PersonalizedTask
 from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.frameworks.thread_limits import limit_threads
 from flobc.learning.privacy.dp_sgd import require_gradients
-from flobc.learning.task_api.calls import evaluate_many, judge_many, measure, prefers_many, train_many
+from flobc.learning.task_api.calls import (
+    describe_lost_capabilities,
+    evaluate_many,
+    judge_many,
+    measure,
+    prefers_many,
+    train_many,
+)
 from flobc.learning.task_api.task import Evaluation, Examples, TrainResult, TrainSettings
+from flobc.preparation.resolve import resolve
 from tests.support.selection import slow_except
 
 SETTINGS = TrainSettings(learning_rate=0.01, batch_size=16, epochs=2)
@@ -156,6 +165,26 @@ class Replaced(TorchTask):
 
     def evaluate(self, vector, examples):
         return Evaluation(float(vector[0]), 0.25, len(examples))
+
+
+def test_a_subclass_is_told_what_it_loses_before_it_trains(caplog):
+    class Measured(Replaced):
+        def measure(self, vector, examples):
+            return {"loss": 0.0}
+
+    resolve({}, Measured("measured", lambda: nn.Linear(6, 3), load))
+    training, scoring = (message for message in caplog.messages if message.startswith("The task measured replaces"))
+    assert "(train_many)" in training
+    assert "(evaluate_with_metric)" in scoring
+    assert "(measure)" not in scoring
+
+
+def test_a_task_that_replaces_nothing_of_its_own_loses_nothing():
+    class Named(PersonalizedTask):
+        pass
+
+    assert describe_lost_capabilities(TorchTask("plain", lambda: nn.Linear(6, 3), load)) == []
+    assert describe_lost_capabilities(Named("named", lambda: nn.Linear(6, 3), load, local_layers=("bias",))) == []
 
 
 def test_methods_that_a_subclass_replaces_are_used():
