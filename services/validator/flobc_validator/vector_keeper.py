@@ -89,7 +89,7 @@ class VectorKeeper:
         if self._has_large_vectors:
             self._start_disk_work(partial(self._payloads.flush, updates))
 
-    def on_aggregated(self, model: bytes, updates: Sequence[bytes]) -> None:
+    def on_aggregated(self, model: bytes, updates: Collection[bytes]) -> None:
         """Make sure that the vectors of a round that the first worker has aggregated survive a power failure.
 
         Raises:
