@@ -1,7 +1,6 @@
 """Load chats as examples, or write them into one file for each party."""
 
 from collections.abc import Sequence
-from hashlib import sha256
 from pathlib import Path
 
 import numpy as np
@@ -18,10 +17,8 @@ from flobc.learning.data.loaded_data import DataOptions, LoadedData, build_split
 from flobc.learning.data.partitioning import ShardScheme, assign_indices
 from flobc.learning.data.party_files import (
     Manifest,
-    PartyFile,
-    new_directory,
     require_new,
-    write_manifest,
+    write_parties,
 )
 from flobc.learning.data.repeated_ids import (
     list_rows,
@@ -104,13 +101,7 @@ def split_chats(
     groups = np.array(read_field(lines, data_options.partition_by))[first_chats] if data_options.partition_by else None
     shards = list_rows(persons, assign_indices(np.zeros(len(first_chats), np.int64), parties, scheme, seed, groups))
 
-    files = []
-    with new_directory(out) as temporary_folder:
-        for number, rows in enumerate(shards, 1):
-            content = "".join(f"{lines[row].text}\n" for row in rows).encode()
-            files.append(PartyFile(f"party-{number}{CHAT_FILE}", len(rows), sha256(content).hexdigest()))
-            (temporary_folder / files[-1].file).write_bytes(content)
+    def write(rows: Indices, path: Path) -> None:
+        path.write_bytes("".join(f"{lines[row].text}\n" for row in rows).encode())
 
-        manifest = Manifest(str(scheme), seed, sha256(source.read_bytes()).hexdigest(), tuple(files))
-        write_manifest(manifest, temporary_folder)
-    return manifest
+    return write_parties(source, out, shards, write, suffix=CHAT_FILE, scheme=scheme, seed=seed)

@@ -5,9 +5,10 @@ import json
 import logging
 import os
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
+from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
@@ -286,11 +287,44 @@ def split_to_directory(source: Examples | Path, out: Path, parties: int, scheme:
         for name, shard in zip(names, shards, strict=True):
             feature_arrays: dict[str, Any] = {_name_array(key): array for key, array in list_arrays(shard.features)}
             np.savez_compressed(temporary_folder / name, labels=shard.labels, **feature_arrays)
-        write_manifest(manifest, temporary_folder)
+        _write_manifest(manifest, temporary_folder)
     return manifest
 
 
-def write_manifest(manifest: Manifest, folder: Path) -> None:
+def write_parties(
+    source: Path,
+    out: Path,
+    shards: Iterable[Indices],
+    write: Callable[[Indices, Path], None],
+    *,
+    suffix: str,
+    scheme: ShardScheme,
+    seed: int,
+) -> Manifest:
+    """Write each party's rows of a text file into a file of its own, and return the manifest that was written too.
+
+    Args:
+        source: The file that is divided.
+        out: The new directory. If anything fails, it is not created.
+        shards: The rows of each party.
+        write: Writes some rows to a path.
+        suffix: The ending of the files.
+        scheme: How the rows were divided.
+        seed: The seed of that division.
+    """
+    files = []
+    with new_directory(out) as temporary_folder:
+        for number, rows in enumerate(shards, 1):
+            path = temporary_folder / f"party-{number}{suffix}"
+            write(rows, path)
+            files.append(PartyFile(path.name, len(rows), sha256(path.read_bytes()).hexdigest()))
+
+        manifest = Manifest(str(scheme), seed, sha256(source.read_bytes()).hexdigest(), tuple(files))
+        _write_manifest(manifest, temporary_folder)
+    return manifest
+
+
+def _write_manifest(manifest: Manifest, folder: Path) -> None:
     """Write a manifest as JSON beside the files that it describes."""
     text = json.dumps({"format": _FORMAT, **asdict(manifest)}, indent=2)
     (folder / MANIFEST_NAME).write_text(text + "\n", encoding="utf-8")

@@ -1,6 +1,5 @@
 """Write a table into one file for each party, for ``flobc data split``."""
 
-from hashlib import sha256
 from pathlib import Path
 
 from flobc.learning.data.csv_tables import write_table
@@ -14,10 +13,8 @@ from flobc.learning.data.parquet_and_arrow import (
 from flobc.learning.data.partitioning import ShardScheme, assign_indices
 from flobc.learning.data.party_files import (
     Manifest,
-    PartyFile,
-    new_directory,
     require_new,
-    write_manifest,
+    write_parties,
 )
 from flobc.learning.data.repeated_ids import (
     find_representatives,
@@ -32,6 +29,7 @@ from flobc.learning.data.table_encoding import (
     guess_label,
     recognise_label,
 )
+from flobc.learning.task_api.task import Indices
 
 
 def split_table(
@@ -77,13 +75,7 @@ def split_table(
     else:
         shards = assign_indices(labels, parties, scheme, seed, groups)
 
-    files = []
-    with new_directory(out) as temporary_folder:
-        for number, rows in enumerate(shards, 1):
-            path = temporary_folder / f"party-{number}.csv"
-            write_table(table.select(rows.tolist()), path)
-            files.append(PartyFile(path.name, len(rows), sha256(path.read_bytes()).hexdigest()))
+    def write(rows: Indices, path: Path) -> None:
+        write_table(table.select(rows.tolist()), path)
 
-        manifest = Manifest(str(scheme), seed, sha256(source.read_bytes()).hexdigest(), tuple(files))
-        write_manifest(manifest, temporary_folder)
-    return manifest
+    return write_parties(source, out, shards, write, suffix=".csv", scheme=scheme, seed=seed)
