@@ -17,12 +17,11 @@ from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.disclosure import FEWEST_PERSONS
 from flobc.learning.data.division import join_persons
 from flobc.learning.data.export_conventions import split_words
-from flobc.learning.data.repeated_ids import names_ids, names_persons, read_ids
+from flobc.learning.data.repeated_ids import OWN_NAME, names_ids, names_persons, read_ids
 from flobc.learning.task_api.copies import number_equal
 from flobc.learning.task_api.task import Indices
 
 _BIRTH = re.compile(r"(date of )?birth( ?(date|day))?|born|dob")
-_NAME = re.compile(r"pseudonym|(full |last |sur)?name")
 _DIGITS = re.compile(r"\d+")
 _EXPLAINED = 0.8
 """The part of the labels' variance that a key must explain. It is below 1, because strangers can share a birthday."""
@@ -63,7 +62,7 @@ def _list_keys(table: Table, names: Sequence[str]) -> Iterator[tuple[str, list[s
         return map_cells(read_ids(table, name), lambda each: " ".join(_DIGITS.findall(each)[part]))
 
     for name in names:
-        if _NAME.fullmatch(split_words(name)):
+        if OWN_NAME.fullmatch(split_words(name)):
             yield name, read_ids(table, name)
         elif names_persons(name):
             # Plain numbers have one spelling, and ``recognise_id`` knows whether each file only counts its rows.

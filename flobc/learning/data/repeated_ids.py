@@ -32,7 +32,9 @@ _KEY = "id|uuid|guid|hash|nr|no|nbr|num|number|code|key|name"
 _PERSON_NAME = re.compile(rf"({_PERSON}) ?({_KEY})?|(pat|pt|u?subj) ?({_KEY})|mrn|pid|uid")
 _ID_NAME = re.compile(r"(.* )?(?<!concept )(id|uuid|guid)|id .*")
 """OMOP's concept ids name diagnoses and the like, and no persons."""
-_ID_OR_NAME = re.compile(rf"{_ID_NAME.pattern}|.* (nr|no|number)|pseudonym|(full |last |sur)?name")
+OWN_NAME = re.compile(r"pseudonym|(full |last |sur)?name")
+"""Columns that hold a person's own name, or one that stands for it."""
+_ID_OR_NAME = re.compile(rf"{_ID_NAME.pattern}|.* (nr|no|number)|{OWN_NAME.pattern}")
 _FEWEST_PERSONS = 5
 _FEWEST_IDS = 10
 _FEWEST_UNNAMED = 20
@@ -189,7 +191,7 @@ def _has_repeated_names(table: Table, column: Column) -> bool:
     """Return whether a column has names or codes that are too many for categories, and that repeat."""
     if column.kind not in ("category", "unused"):
         return False
-    if column.why != FREE_TEXT and not _ID_OR_NAME.fullmatch(split_words(column.name)):
+    if column.why != FREE_TEXT and not names_ids(column.name):
         return False
 
     counts = Counter(read_ids(table, column.name))
@@ -230,7 +232,7 @@ def _may_identify(table: Table, column: Column, labels: npt.NDArray[Any]) -> boo
     if gaps > FEW_GAPS * len(table):
         return False
 
-    has_id_name = _ID_OR_NAME.fullmatch(split_words(column.name)) is not None
+    has_id_name = names_ids(column.name)
     return column.why == FREE_TEXT or has_id_name or _is_repeated_id(table, column.name, labels)
 
 
