@@ -39,7 +39,7 @@ class ClippedBackdoor(Backdoor):
 
 def describe(result: RunResult) -> str:
     """Return the success of the mark, the accuracy, and the accuracy at the worst honest site."""
-    task = result.prepared.task
+    task = result.prepared.workload.row_task
     success = task.evaluate(result.vector, Backdoor(value=WHITE).build_probe(result.test_set)).accuracy
     sites = build_shards(result.prepared.settings, task).measure_sites(task, result.vector) or []
     worst = min(accuracy for number, accuracy in enumerate(sites) if number not in result.attacks)

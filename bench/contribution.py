@@ -79,7 +79,7 @@ def list_rounds(result: RunResult) -> Iterator[tuple[Block, Vector, list[Vector]
 
 def measure_exact(result: RunResult, settings: ResolvedSettings) -> dict[str, Counter[bytes]]:
     """Return each trainer's exact Shapley values, summed over all rounds, for each game."""
-    task = result.prepared.task
+    task = result.prepared.workload.row_task
     shards = list(build_shards(settings, task).validators)
     features = np.concatenate([shard.features for shard in shards])
     pooled = Examples(features, np.concatenate([shard.labels for shard in shards]))

@@ -14,7 +14,7 @@ from typing import Any
 import flobc
 from flobc.analysis.lost_weight import read_update_shares
 from flobc.analysis.problem_notices import NoticeWatch
-from flobc.learning.tasks import get_task
+from flobc.learning.tasks.registry import get_workload
 from flobc.research.attacks.adaptive import Adaptive
 from flobc.research.experiments.attack_search.runs import LAST_ROUNDS, Outcome, Run, Simulator
 from flobc.research.simulation.run_result import RunResult
@@ -137,7 +137,7 @@ def run_honest_chains() -> None:
         chain = HONEST_CHAINS[name]
         run = chain["run"] | {"validators": validators, "rounds": HONEST_ROUNDS, "seed": seed, "encryption": False}
         simulation = read_simulation(name, json.dumps(chain | {"run": run}))
-        result, _ = run_trial(simulation, get_task(simulation.settings.task), tests_from=HONEST_ROUNDS)
+        result, _ = run_trial(simulation, get_workload(simulation.settings.task), tests_from=HONEST_ROUNDS)
 
         passes = statistics.mean(len(block.body.passes) for block in result.blocks)
         print(

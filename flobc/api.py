@@ -19,7 +19,7 @@ from flobc.config.run_settings import RunSettings
 from flobc.config.value_types import digest, expand_path
 from flobc.errors import UsageError
 from flobc.extras import explaining_missing_extras
-from flobc.learning.task_api.capabilities import has_members
+from flobc.learning.learners.task_adapter import as_workload, is_trainable
 from flobc.learning.task_api.task import Task
 from flobc.learning.user_code import plugins
 from flobc.preparation.resolve import resolve
@@ -95,20 +95,21 @@ def run(
     if isinstance(task, str):
         chosen_values["task"] = task
         task = None
+    workload = None if task is None else as_workload(task)
 
     root = _to_path(directory)
     with nullcontext() if root is None else lock_directory(root):
         if scenario is None:
             simulation = None
-            resolved_settings, resolved_task = resolve(chosen_values, task, root)
+            resolved_settings, resolved_workload = resolve(chosen_values, workload, root)
         else:
-            simulation = load_simulation(scenario, chosen_values, task=task)
+            simulation = load_simulation(scenario, chosen_values, workload=workload)
             resolved_settings = simulation.settings
-            resolved_task = simulation.task
+            resolved_workload = simulation.workload
 
         return run_chain(
             resolved_settings,
-            resolved_task,
+            resolved_workload,
             is_task_named=task is None,
             simulation=simulation,
             directory=root,
@@ -243,7 +244,7 @@ def _validate_types(settings: object, task: object, scenario: object, callbacks:
     """Raise ``UsageError`` if one of these arguments of ``run`` has the wrong type."""
     _require_type("scenario", scenario, (str, PathLike, Mapping), "a path or a dictionary")
     _require_type("settings", settings, RunSettings, 'RunSettings; to name a task, write run(task="digits")')
-    if not has_members(task, Task):
+    if not is_trainable(task):
         _require_type("task", task, str, _EXPECTED_TASK)
     _require_type("observer", observer, Observer, "an Observer")
 

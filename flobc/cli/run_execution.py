@@ -33,22 +33,8 @@ from flobc.chain.run_directory import (
 from flobc.chain.seeded_keys import KEY_SEED_FILE
 from flobc.chain.summary import TrainerSummary, TrainerTotals
 from flobc.chain.verification import require_complete, verify_chain
-from flobc.cli.output import (
-    Console,
-    Fields,
-    describe_rows,
-    describe_test,
-    print_table,
-    show_share,
-    show_steps,
-)
-from flobc.cli.progress import (
-    TRAINER_TITLES,
-    build_progress,
-    describe_opening,
-    describe_trainer,
-    list_trainer_cells,
-)
+from flobc.cli.output import Console, Fields, describe_rows, describe_test, print_table, show_share, show_steps
+from flobc.cli.progress import TRAINER_TITLES, build_progress, describe_opening, describe_trainer, list_trainer_cells
 from flobc.cli.run_directories import check_run_directory, claim_run, list_runs, move_aside
 from flobc.cli.shared_options import DEFAULT_PORT
 from flobc.config.parameters import Given
@@ -57,8 +43,8 @@ from flobc.errors import DataError, MissingExtraError, NotFoundError, UsageError
 from flobc.extras import require_extras
 from flobc.host.process_memory import keep_freed_memory, reduced_garbage_collection, release_freed_memory
 from flobc.learning.data.site_results import omit_small_sites, withhold_rankings
-from flobc.learning.task_api.capabilities import ProcessTask, has_capability
-from flobc.learning.task_api.task import Task
+from flobc.learning.learners.port import Workload
+from flobc.learning.user_code.task_names import is_script
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import describe_codec, describe_settings, is_same_run, resolve, resolve_stored
 from flobc.protocol.blocks import Reason, compute_header_digest
@@ -90,7 +76,7 @@ class RunPlan:
 
     Attributes:
         settings: Its resolved parameters.
-        task: Its model and data.
+        workload: Its model and data.
         root: Its directory, or None for the next free one in the default place.
         lock: Holds the lock of ``root``. Closing it releases the directory.
         moves_old_run: Whether ``root`` contains another run, which must be renamed first.
@@ -98,7 +84,7 @@ class RunPlan:
     """
 
     settings: ResolvedSettings
-    task: Task
+    workload: Workload
     root: Path | None
     lock: ExitStack
     moves_old_run: bool = False
@@ -150,13 +136,13 @@ def execute(
 
 def _build_public_tests(result: RunResult, alone: Sequence[Row]) -> SiteTests:
     """Return the results at each site that reports may show."""
-    task, sites = result.prepared.task, result.test_groups
-    together = omit_small_sites(result.site_tests, task, sites)
+    shards = result.shards
+    together = omit_small_sites(result.site_tests, result.prepared.workload.row_task, result.test_groups)
     shown_sites = {row["site"] for row in together}
-    both = (together, [row for row in alone if row["site"] in shown_sites])
-    return build_site_tests(
-        result.state.height, *(withhold_rankings(rows, task, result.test_set, sites) for rows in both)
-    )
+    both = [together, [row for row in alone if row["site"] in shown_sites]]
+    if shards is not None:
+        both = [withhold_rankings(rows, shards.task, shards.test, shards.test_groups) for rows in both]
+    return build_site_tests(result.state.height, *both)
 
 
 def train(plan: RunPlan, root: Path, moved: Path | None, console: Console) -> RunResult:
@@ -170,7 +156,7 @@ def train(plan: RunPlan, root: Path, moved: Path | None, console: Console) -> Ru
         with display, garbage_collection:
             result = run_chain(
                 plan.settings,
-                plan.task,
+                plan.workload,
                 is_task_named=True,
                 simulation=plan.simulation,
                 directory=root,
@@ -190,13 +176,13 @@ def print_settings(given: Given, scenario: Path | None, root: Path | None, conso
     """Print the values with which a run would begin or continue. No code that a directory names is imported."""
     if scenario is not None:
         simulation = load_simulation(scenario, given)
-        settings = prepare_simulation(simulation, simulation.task).settings
+        settings = prepare_simulation(simulation, simulation.workload).settings
     elif root is not None and is_run_directory(root):
         settings = resolve_stored(given, root)
     else:
-        settings, task = resolve(given)
+        settings, workload = resolve(given)
         read_attacks(settings)
-        settings = prepare_chain(settings, task).settings  # the codec follows from the model
+        settings = prepare_chain(settings, workload).settings  # the codec follows from the model
 
     rows = describe_settings(settings, "run" if scenario is None else "simulation")
     console.answer({"settings": rows}, table=(tuple(rows[0]), [tuple(row.values()) for row in rows]))
@@ -248,9 +234,7 @@ def list_warnings(result: RunResult) -> list[str]:
         annotations = Annotations(result.names, is_run=True, sites=result.site_nodes)
         return [*list_sentences(result.list_notices(), annotations), *result.advice]
 
-    rate_setting = (
-        "learning rate in the script" if has_capability(result.prepared.task, ProcessTask) else "--learning-rate"
-    )
+    rate_setting = "learning rate in the script" if is_script(result.state.genesis.task) else "--learning-rate"
     if not get_protection(result.state.params).validators_read_updates:
         return [
             "The model took no step, because each sum of masked updates made it worse or could not be unmasked. Try a "
@@ -450,16 +434,16 @@ def build_plan(
     if scenario is not None:
         return plan_scenario(load_simulation(scenario, given), root, lock, anew=anew)
     if root is None:
-        settings, task = resolve(given)
-        return RunPlan(settings, task, None if anew else find_unfinished(settings, task, lock, console), lock)
+        settings, workload = resolve(given)
+        return RunPlan(settings, workload, None if anew else find_unfinished(settings, workload, lock, console), lock)
 
     exists = is_run_directory(root)
-    settings, task = resolve(given, directory=None if anew else root)
+    settings, workload = resolve(given, directory=None if anew else root)
     if not exists:
         validate_room(root)
     elif not anew:
         check_resumable(root, settings, console)
-    return RunPlan(settings, task, root, lock, moves_old_run=exists and anew)
+    return RunPlan(settings, workload, root, lock, moves_old_run=exists and anew)
 
 
 def plan_scenario(simulation: SimulationSpec, root: Path | None, lock: ExitStack, *, anew: bool) -> RunPlan:
@@ -472,7 +456,7 @@ def plan_scenario(simulation: SimulationSpec, root: Path | None, lock: ExitStack
     if root is not None and not moves_old_run:
         validate_no_run(root)
         validate_room(root)
-    return RunPlan(simulation.settings, simulation.task, root, lock, moves_old_run, simulation)
+    return RunPlan(simulation.settings, simulation.workload, root, lock, moves_old_run, simulation)
 
 
 def check_resumable(root: Path, settings: ResolvedSettings, console: Console) -> None:
@@ -494,7 +478,9 @@ def check_resumable(root: Path, settings: ResolvedSettings, console: Console) ->
         console.say(f"Resuming at height {height} of {settings.rounds}.")
 
 
-def find_unfinished(new_settings: ResolvedSettings, task: Task, lock: ExitStack, console: Console) -> Path | None:
+def find_unfinished(
+    new_settings: ResolvedSettings, workload: Workload, lock: ExitStack, console: Console
+) -> Path | None:
     """Lock and return the directory of the task's newest run if it can be resumed with ``new_settings``, or else None.
 
     The run must be unfinished, have the same settings, not be a scenario, and not be in use by another process.
@@ -511,7 +497,7 @@ def find_unfinished(new_settings: ResolvedSettings, task: Task, lock: ExitStack,
     try:
         genesis = load_genesis(root)
         stored_settings = load_settings(root, genesis.params)
-        has_other_settings = not is_same_run(stored_settings, new_settings, task, genesis.model)
+        has_other_settings = not is_same_run(stored_settings, new_settings, workload, genesis.model)
     except DataError as error:
         console.warn(f"{error} A new run begins.")
         return None

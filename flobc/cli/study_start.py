@@ -12,7 +12,7 @@ from flobc.cli.site_location import SiteLocation, ask_site, find_studies, find_s
 from flobc.cli.study_proposal import ANSWER_WITHIN_MS
 from flobc.config.value_types import NO_TRAINERS, names
 from flobc.errors import Choice, DecisionError, UsageError
-from flobc.learning.task_api.site_fit import ACCEPT, LEAVE_OUT, PROTECT, describe_unserved
+from flobc.learning.learners.site_fit import ACCEPT, LEAVE_OUT, PROTECT, describe_unserved
 from flobc.ports.sites import SiteClient
 from flobc.protocol.params import is_trust_by_evidence
 from flobc.studies.site.directory import SiteDirectory

@@ -4,8 +4,7 @@ from typing import Any
 
 from flobc.config.parameters import read_values
 from flobc.errors import UsageError
-from flobc.learning.task_api.capabilities import has_members
-from flobc.learning.task_api.task import Task
+from flobc.learning.learners.task_adapter import is_trainable
 
 
 class RunSettings:
@@ -29,7 +28,7 @@ class RunSettings:
     __slots__ = ("given",)
 
     def __init__(self, **parameters: Any) -> None:
-        if has_members(parameters.get("task"), Task):
+        if is_trainable(parameters.get("task")):
             raise UsageError("RunSettings holds only a task's name; give the object as run(settings, task=task).")
         self.given = read_values(parameters)
 

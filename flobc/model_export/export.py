@@ -24,18 +24,12 @@ from flobc.learning.data.party_files import new_directory, require_new
 from flobc.learning.data.site_results import measure_all, omit_small_sites, withhold_rankings
 from flobc.learning.data.task_uri import ENCODING, format_encoding
 from flobc.learning.frameworks.tensor_files import compare_tensors, replace_tensors
-from flobc.learning.task_api.capabilities import ExplainedTask, ExportableTask, has_capability
-from flobc.learning.task_api.task import Splits, Task, Vector
+from flobc.learning.learners.port import Workload
+from flobc.learning.task_api.calls import get_encoding
+from flobc.learning.task_api.task import Splits, Vector
 from flobc.model_export.card import NO_TEST_SET, add_ends, build_card
 from flobc.model_export.computed_tensors import list_replacements
-from flobc.model_export.proof import (
-    ABSENT,
-    CONVERTED,
-    describe_model,
-    hash_files,
-    write_blocks,
-    write_study,
-)
+from flobc.model_export.proof import ABSENT, CONVERTED, describe_model, hash_files, write_blocks, write_study
 from flobc.model_export.signature import sign_folder
 from flobc.old_formats.model_digest import has_raw_leaves
 from flobc.preparation.genesis_builder import validate_same_model
@@ -44,13 +38,7 @@ from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis, place_tensors
 from flobc.protocol.versions import describe_format
 from flobc.study_proof.proof import StartedStudy
-from flobc.study_proof.record_files import (
-    FOLDERS,
-    list_ends,
-    load_records,
-    read_statuses,
-    write_records,
-)
+from flobc.study_proof.record_files import FOLDERS, list_ends, load_records, read_statuses, write_records
 from flobc.study_proof.records import BoardRecord, Status
 from flobc.study_proof.stored_study import find_study
 
@@ -81,7 +69,7 @@ def export_model(
     height: int | None = None,
     force: bool = False,
     rebuild: bool = True,
-    task: Task | None = None,
+    workload: Workload | None = None,
     *,
     encoding: Mapping[str, Any] | None = None,
 ) -> dict[str, Any]:
@@ -97,7 +85,7 @@ def export_model(
         height: The model's block; by default the newest.
         force: Whether to replace existing files.
         rebuild: Whether to recompute the model from payloads if it is not stored.
-        task: The chain's task. Only with it are frozen tensors included, after a check of their digests.
+        workload: The chain's task. Only with it are frozen tensors included, after a check of their digests.
         encoding: The encoding of the data. It replaces ``task`` if it is the only frozen tensor.
 
     Returns:
@@ -116,8 +104,8 @@ def export_model(
         require_free(path, force)
 
     block, model = read_model_with_block(reader, height, rebuild=rebuild)
-    tensors = _encode_tensors(reader, model, task, encoding)
-    manifest = _build_manifest(reader, block, task, encoding)
+    tensors = _encode_tensors(reader, model, workload, encoding)
+    manifest = _build_manifest(reader, block, workload, encoding)
     manifest["files"] = {
         out.name: sha256(tensors).hexdigest(),
         vector_file.name: sha256(encode_model(model)).hexdigest(),
@@ -134,7 +122,7 @@ def export_folder(
     reader: ChainReader,
     out: Path,
     height: int | None = None,
-    task: Task | None = None,
+    workload: Workload | None = None,
     *,
     key: Path | None = None,
     splits: Splits | str = NO_TEST_SET,
@@ -151,7 +139,7 @@ def export_folder(
         reader: The model's chain. If it has a study's proof, the folder also proves who consented.
         out: The folder, which must be missing or empty.
         height: The model's block; by default the newest.
-        task: The chain's task, which saves the model in its library's format and measures it.
+        workload: The chain's task, which saves the model in its library's format and measures it.
         key: A PEM file with which the folder is signed (:mod:`flobc.model_export.signature`).
         splits: The data on whose test set the card reports results, or a text that says why there are none.
         sites: The sites of a run, for the card's table. A study names its own.
@@ -169,21 +157,21 @@ def export_folder(
     require_new(out)
     study = find_study(reader)
     block, model = read_model_with_block(reader, height, rebuild=True)
-    manifest = _build_manifest(reader, block, task)
+    manifest = _build_manifest(reader, block, workload)
 
     # Measure first, because saving frees the task's base model. A text instead of results says why there are none.
     results: list[dict[str, Any]] | str = splits if isinstance(splits, str) else NO_TEST_SET
-    if task is not None and isinstance(splits, Splits):
-        validate_same_model(task, reader.genesis)
-        total, *site_rows = measure_all(task, model, splits.test, splits.test_groups)
-        shown = [total, *omit_small_sites(site_rows, task, splits.test_groups)]
-        results = withhold_rankings(shown, task, splits.test, splits.test_groups)
+    if workload is not None and workload.row_task is not None and isinstance(splits, Splits):
+        validate_same_model(workload, reader.genesis)
+        total, *site_rows = measure_all(workload.row_task, model, splits.test, splits.test_groups)
+        shown = [total, *omit_small_sites(site_rows, workload.row_task, splits.test_groups)]
+        results = withhold_rankings(shown, workload.row_task, splits.test, splits.test_groups)
 
     with new_directory(out) as temporary_folder:
-        if task is not None and has_capability(task, ExportableTask):
-            _save_with_task(reader, model, task, temporary_folder)
+        if workload is not None and workload.exporter is not None:
+            _save_with_task(reader, model, workload, temporary_folder)
         else:
-            write_atomically(temporary_folder / "model.safetensors", [_encode_tensors(reader, model, task=None)])
+            write_atomically(temporary_folder / "model.safetensors", [_encode_tensors(reader, model, workload=None)])
         if study is not None and reader.study_proof is not None:
             write_study(study, reader.study_proof, temporary_folder)
 
@@ -212,12 +200,12 @@ def export_folder(
     return manifest
 
 
-def _save_with_task(reader: ChainReader, model: Vector, task: Task, folder: Path) -> None:
+def _save_with_task(reader: ChainReader, model: Vector, workload: Workload, folder: Path) -> None:
     """Let the task write the model's folder, and then overwrite its computed tensors with the chain's bytes."""
-    assert has_capability(task, ExportableTask)
-    task.save_folder(model, reader.genesis.model, folder)
+    assert workload.exporter is not None
+    workload.exporter.save_folder(model, reader.genesis.model, folder)
 
-    replacements = list_replacements(reader, task)
+    replacements = list_replacements(reader, workload)
     for path in folder.rglob("*.safetensors"):
         with path.open("r+b") as file:
             replace_tensors(file, replacements)
@@ -272,12 +260,12 @@ def _describe_tensor_files(folder: Path, genesis: Genesis, model: Vector) -> dic
 
 
 def _encode_tensors(
-    reader: ChainReader, model: Vector, task: Task | None, encoding: Mapping[str, Any] | None = None
+    reader: ChainReader, model: Vector, workload: Workload | None, encoding: Mapping[str, Any] | None = None
 ) -> bytes:
     """Return the contents of the safetensors file."""
-    if task is not None and has_capability(task, ExportableTask):
-        file = io.BytesIO(task.encode_model(model, reader.genesis.model))
-        replace_tensors(file, list_replacements(reader, task))
+    if workload is not None and workload.exporter is not None:
+        file = io.BytesIO(workload.exporter.encode_model(model, reader.genesis.model))
+        replace_tensors(file, list_replacements(reader, workload))
         return file.getvalue()
 
     places = place_tensors(reader.genesis.model.tensors)
@@ -290,7 +278,7 @@ def _encode_tensors(
 def _build_manifest(
     reader: ChainReader,
     block: Block | None,
-    task: Task | None,
+    workload: Workload | None,
     encoding: Mapping[str, Any] | None = None,
 ) -> dict[str, Any]:
     """Return a model's manifest without its list of files.
@@ -298,18 +286,18 @@ def _build_manifest(
     Args:
         reader: The chain that the model belongs to.
         block: The model's block, or None for the initial model of the genesis.
-        task: The task that exports the model, or None if the model is exported without one.
+        workload: The task that exports the model, or None if the model is exported without one.
         encoding: How the model's inputs and outputs are encoded, as JSON data. If the task knows its own encoding, that
             is used instead.
     """
     # The light client has checked the block, so it knows all reconfigurations before it.
     reconfigurations = reader.light_client.reconfigurations
-    if task is not None and has_capability(task, ExplainedTask):
-        encoding = task.get_encoding()
+    if workload is not None:
+        encoding = get_encoding(workload.row_task) or encoding
 
     # An exportable task writes the tensors itself. Without a task, the only tensor beyond the chain's is the encoding.
     has_encoding = encoding is not None
-    holds_frozen_tensors = has_encoding if task is None else has_capability(task, ExportableTask)
+    holds_frozen_tensors = has_encoding if workload is None else workload.exporter is not None
 
     leaves = "the pieces" if has_raw_leaves(reader.genesis.version) else "the BLAKE3 digests of the pieces"
     manifest: dict[str, Any] = {

@@ -6,8 +6,7 @@ from typing import Any, NamedTuple
 
 from flobc.errors import NotFoundError
 from flobc.learning.task_api.task import TrainSettings, Vector
-from flobc.node.learning_engine import LearningEngine
-from flobc.node.local_update import TrainedUpdate, Training
+from flobc.node.local_update import TrainedUpdate, Training, TrainingEngine
 from flobc.ports.scheduler import Scheduler
 
 type Finish[R] = Callable[[Vector, TrainedUpdate], R]
@@ -19,12 +18,12 @@ AddTraining = Callable[[Training, Finish[Any], Callable[[Any], None]], None]
 
 
 def train_batch[R](
-    engine: LearningEngine, trainings: Sequence[Training], finishes: Sequence[Finish[R]]
+    engine: TrainingEngine, trainings: Sequence[Training], finishes: Sequence[Finish[R]]
 ) -> list[R | None]:
     """Run several trainings together, on the calling thread.
 
     Args:
-        engine: Has the task and the certified model.
+        engine: Has the certified model, and computes.
         trainings: One or more trainings with the same model and the same settings.
         finishes: For each training, the function that turns its trained update into a result.
 
@@ -36,7 +35,7 @@ def train_batch[R](
         return [None] * len(trainings)
 
     try:
-        base, updates = engine.train_updates(trainings[0].model, trainings)
+        base, updates = engine.train_updates(trainings)
     except NotFoundError:  # the chain has newer blocks, and this model was deleted
         return [None] * len(trainings)
     return [finish(base, trained) for finish, trained in zip(finishes, updates, strict=True)]
@@ -54,7 +53,7 @@ class BatchedTraining:
     All methods run on the scheduler's loop.
     """
 
-    def __init__(self, engine: LearningEngine, scheduler: Scheduler) -> None:
+    def __init__(self, engine: TrainingEngine, scheduler: Scheduler) -> None:
         self._engine = engine
         self._scheduler = scheduler
         self._waiting: list[_Waiting] = []
@@ -63,7 +62,7 @@ class BatchedTraining:
         """Add a training to the next batch.
 
         Args:
-            training: One trainer's model, shard and settings.
+            training: One trainer's model, learner and settings.
             finish: Turns the trained update into a result. It runs on the worker.
             done: Gets this result on the loop, or None if the model is no longer stored.
         """

@@ -10,7 +10,7 @@ For this training and for the backstop, common examples fill the classes that th
 The parent is the last round's model. So a pass costs one evaluation and one short training, or two with Adam, however
 many trainers there are. Common examples add one more. Each update adds only two dot products.
 With a large model, Adam needs no second training, and all use a sample
-(:mod:`flobc.learning.task_api.validation_budget`). A task needs no gradients: only ``train`` is called.
+(:mod:`flobc.learning.task_api.validation_budget`). A task needs no gradients: it only has to train.
 
 Nothing here has to be exact: validators vote with their results.
 """
@@ -27,12 +27,12 @@ import numpy as np
 
 from flobc.errors import TransientError, UsageError
 from flobc.host.process_pool import WorkerDied
-from flobc.learning.task_api.calls import evaluate_many, train_many
-from flobc.learning.task_api.capabilities import LoopDeclaringTask, PartitionedTask, ProcessTask, has_capability
+from flobc.learning.learners.models import Model, read_vector
+from flobc.learning.learners.port import Learner
 from flobc.learning.task_api.common_examples import CommonExamples
-from flobc.learning.task_api.task import Evaluation, Examples, Task, TrainSettings, Vector
+from flobc.learning.task_api.task import Evaluation, Examples, TrainSettings, Vector
 from flobc.learning.task_api.train_settings import decode_train_settings
-from flobc.learning.task_api.validation_budget import count_reference_steps, get_sample_size, sample_evenly
+from flobc.learning.task_api.validation_budget import get_sample_size
 from flobc.node.aggregation import Aggregated
 from flobc.node.learning_engine import LearningEngine, encode_metric
 from flobc.node.memo import ByteBoundedMemo
@@ -76,9 +76,9 @@ class References:
     """Trains models on one validator's shard. A round's model is the next parent, so the last results are kept.
 
     Args:
-        engine: Has the task, and holds the directions between their uses.
-        shard: The validator's examples, on which it trains.
-        evaluated: The part of the shard on which it measures losses.
+        engine: Has the models, and holds the directions between their uses.
+        learner: Trains on the validator's shard.
+        evaluator: Has the part of the shard on which the validator measures losses.
         public: Keeps the sketches of the directions that are not new.
         common_examples: The chain's common examples, which fill the shard's classes, or None.
 
@@ -90,20 +90,19 @@ class References:
     def __init__(
         self,
         engine: LearningEngine,
-        shard: Examples,
-        evaluated: Examples,
+        learner: Learner,
+        evaluator: Learner,
         public: PublicDirections,
         common_examples: CommonExamples | None = None,
     ) -> None:
         self._engine = engine
         self.public = public
-        self.data = ReferenceData(engine.task, engine.genesis, shard, common_examples)
-        self._evaluation_examples = evaluated
-
-        # The examples of a partitioned task only name partitions, so it takes neither common examples nor samples.
-        is_partitioned = has_capability(engine.task, PartitionedTask)
-        self._common_examples = None if common_examples is None or is_partitioned else common_examples.examples
-        self._sample_size = None if is_partitioned else get_sample_size(engine.genesis)
+        self.data = ReferenceData(learner, engine.genesis, common_examples)
+        self._learner = learner
+        self._evaluator = evaluator
+        self._common_examples = None if common_examples is None or learner.rows is None else common_examples.examples
+        self._sample_size = get_sample_size(engine.genesis)
+        self._has_own_loop = learner.workload.has_own_loop
 
         self._needs_all_steps = False
         self._measures_filled_losses = self.data.has_common_examples
@@ -121,7 +120,9 @@ class References:
         It is the sum of the directions in which training moves the parent and that model. It has no new part if the
         validator does not know all public directions. ``evaluate`` is as in ``assess``.
         """
-        parent = _Start(duty.parent.model, self._engine.get_model(duty.parent.model), duty.parent.height, duty.training)
+        parent = _Start(
+            duty.parent.model, self._engine.models.get(duty.parent.model), duty.parent.height, duty.training
+        )
         new_model = _Start(built.result.model, built.model, duty.scoring.height, duty.training)
         # Older directions are freed before any training.
         self._directions.drop(lambda key: key not in (parent.key, new_model.key))
@@ -192,7 +193,7 @@ class References:
             return []
 
         try:
-            return [self._filled_losses.get(digest, partial(self._evaluate_filled, model)) for digest, model in models]
+            return [self._filled_losses.get(pair[0], partial(self._evaluate_filled, *pair)) for pair in models]
         except TransientError, WorkerDied:
             raise
         except Exception as error:  # a user's task may raise anything; the other losses still count
@@ -205,9 +206,9 @@ class References:
             )
             return []
 
-    def _evaluate_filled(self, model: Vector) -> float:
+    def _evaluate_filled(self, digest: bytes, model: Vector) -> float:
         sample = self.data.draw(self._count_reference_examples(), seed=0)
-        return evaluate_many(self._engine.task, [model], sample)[0].loss
+        return sample.evaluate(self._engine.models.place(digest, model)).loss
 
     def _count_reference_examples(self) -> int:
         return min(self._sample_size or REFERENCE_EXAMPLES, REFERENCE_EXAMPLES)
@@ -227,7 +228,7 @@ class References:
         constant_model[trained:] = parent[trained:]
         try:
             with np.errstate(all="ignore"):  # a task may divide by a norm
-                loss = evaluate_many(self._engine.task, [constant_model], self._evaluation_examples)[0].loss
+                loss = self._evaluator.evaluate(constant_model).loss
         except TransientError, WorkerDied:
             raise
         except Exception:  # a user's task may raise anything for such a model
@@ -252,7 +253,7 @@ class References:
         seed = derive_seed(0, "reference", (start.digest + start.height.to_bytes(8)).hex())
         try:
             sample = self.data.draw(self._count_reference_examples(), seed)
-            return self._engine.hold(self._train_within_budget(start.model, sample, whole_round, seed))
+            return self._engine.hold(self._train_within_budget(start, sample, whole_round, seed))
         except TransientError, WorkerDied:
             raise
         except Exception as error:  # a user's task may raise anything; the losses still count, and the round continues
@@ -279,7 +280,7 @@ class References:
             whole_round = replace(whole_round, batch_size=batch_size)
 
         try:
-            return self._train_within_budget(start.model, common[rows], whole_round, seed)
+            return self._train_within_budget(start, self._learner.with_examples(common[rows]), whole_round, seed)
         except TransientError, WorkerDied:
             raise
         except Exception as error:  # a user's task may raise anything for examples of another form
@@ -290,80 +291,76 @@ class References:
         """Return the settings of a trainer's whole round."""
         # The learning rate of a private chain is meant for clipped gradients, and a validator does not clip.
         is_private = self._engine.genesis.params.privacy.noise
-        settings = self._engine.task.default_settings if is_private else decode_train_settings(start.training)
+        settings = self._learner.workload.default_settings if is_private else decode_train_settings(start.training)
 
         # The round's schedule applies, but a task does not need the round's number to train a reference.
         return replace(settings.at_round(start.height), round=0)
 
-    def _train_within_budget(self, model: Vector, shard: Examples, whole_round: TrainSettings, seed: int) -> Direction:
+    def _train_within_budget(self, start: _Start, learner: Learner, whole_round: TrainSettings, seed: int) -> Direction:
         """Return the direction from a training that is as short as this validator's budget requires."""
-        task = self._engine.task
-        settings = whole_round
-        if has_capability(task, ProcessTask) and settings.steps:
-            settings = replace(settings, steps=count_reference_steps(settings.steps, settings.validation_examples))
-
-        loops_over_examples = _has_own_loop(task) and not has_capability(task, PartitionedTask)
-        if self._sample_size is not None or loops_over_examples:
-            sample = sample_evenly(shard, self._count_reference_examples(), seed)
-            return self._train_once(model, sample, settings, seed)
-        return self._train_on_shard(model, shard, settings, whole_round, seed)
+        settings = learner.workload.shorten_reference(whole_round)
+        if learner.rows is not None and (self._sample_size is not None or self._has_own_loop):
+            return self._train_once(start, learner.sample(self._count_reference_examples(), seed), settings, seed)
+        return self._train_on_shard(start, learner, settings, whole_round, seed)
 
     def _train_on_shard(
-        self, model: Vector, shard: Examples, settings: TrainSettings, whole_round: TrainSettings, seed: int
+        self, start: _Start, learner: Learner, settings: TrainSettings, whole_round: TrainSettings, seed: int
     ) -> Direction:
         """Return the direction from one training on the shard, or from two if the optimiser is Adam.
 
         ``settings`` may have fewer steps than a trainer's round. If those steps do not move the model, the training is
         repeated with the settings of the ``whole_round``.
         """
-        direction = self._compute_direction(model, shard, settings, seed)
+        direction = self._compute_direction(start, learner, settings, seed)
         if settings != whole_round and direction.is_zero:  # a script's warm-up may begin at the rate 0
-            return self._compute_direction(model, shard, whole_round, seed)
-        if settings.optimizer == "sgd" or _has_own_loop(self._engine.task):
+            return self._compute_direction(start, learner, whole_round, seed)
+        if settings.optimizer == "sgd" or self._has_own_loop:
             return direction
 
         # Adam moves all coordinates about equally far. So it hardly shows harm in the few where the loss is steep,
         # such as a classifier's head. At Adam's learning rate, SGD only adds up gradients, which show it.
-        return direction + self._compute_direction(model, shard, _to_plain_sgd(settings), seed)
+        return direction + self._compute_direction(start, learner, _to_plain_sgd(settings), seed)
 
-    def _train_once(self, model: Vector, sample: Examples, settings: TrainSettings, seed: int) -> Direction:
+    def _train_once(self, start: _Start, sample: Learner, settings: TrainSettings, seed: int) -> Direction:
         """Return the direction from a single pass over ``sample``."""
-        if _has_own_loop(self._engine.task):
-            return self._run_own_loop(model, sample, settings, seed)
+        if self._has_own_loop:
+            return self._run_own_loop(start, sample, settings, seed)
         if settings.optimizer == "sgd":
-            return self._compute_direction(model, sample, settings, seed)
+            return self._compute_direction(start, sample, settings, seed)
 
         # Adam's first step is the sign of the gradient, so one pass gives both parts of the direction.
-        return self._compute_direction(model, sample, _to_plain_sgd(settings), seed, adds_signs=True)
+        return self._compute_direction(start, sample, _to_plain_sgd(settings), seed, adds_signs=True)
 
-    def _run_own_loop(self, model: Vector, sample: Examples, settings: TrainSettings, seed: int) -> Direction:
+    def _run_own_loop(self, start: _Start, sample: Learner, settings: TrainSettings, seed: int) -> Direction:
         """Return the direction from the task's own loop: after one pass, or after all steps if that moves nothing."""
         if not self._needs_all_steps:
             # One pass may be too short for the user's loop. These errors arise if the loop then takes no step, or if
             # its schedule of learning rates needs more steps.
             with suppress(UsageError, ArithmeticError, ValueError):
-                direction = self._compute_direction(model, sample, _limit_to_epoch(settings, len(sample)), seed)
+                direction = self._compute_direction(start, sample, _limit_to_epoch(settings, sample.size), seed)
                 if not direction.is_zero:
                     return direction
 
-        direction = self._compute_direction(model, sample, settings, seed)
+        direction = self._compute_direction(start, sample, settings, seed)
         if not direction.is_zero and not self._needs_all_steps:
             self._needs_all_steps = True
             logger.warning(
                 "The task's loop learns nothing from one pass over %d examples, so a validator takes as many steps as "
                 "a trainer; to save time, let the loop step after its last batch, or raise --validation-examples.",
-                len(sample),
+                sample.size,
             )
         return direction
 
     def _compute_direction(
-        self, model: Vector, examples: Examples, settings: TrainSettings, seed: int, *, adds_signs: bool = False
+        self, start: _Start, learner: Learner, settings: TrainSettings, seed: int, *, adds_signs: bool = False
     ) -> Direction:
         """Train a model briefly, and return the direction in which its parameters move, without running statistics."""
         num_parameters = self._engine.coding.layout.trained
-        trained_model = train_briefly(self._engine.task, model, examples, settings, seed)
+        trained = train_briefly(learner, self._engine.models.place(start.digest, start.model), settings, seed)
         with spread():
-            return find_direction(model[:num_parameters], trained_model[:num_parameters], adds_signs=adds_signs)
+            return find_direction(
+                start.model[:num_parameters], read_vector(trained[:num_parameters]), adds_signs=adds_signs
+            )
 
 
 def _to_plain_sgd(settings: TrainSettings) -> TrainSettings:
@@ -373,10 +370,6 @@ def _to_plain_sgd(settings: TrainSettings) -> TrainSettings:
 def _limit_to_epoch(settings: TrainSettings, examples: int) -> TrainSettings:
     batches = math.ceil(examples / settings.batch_size)
     return replace(settings, steps=min(settings.steps, batches)) if settings.steps else replace(settings, epochs=1)
-
-
-def _has_own_loop(task: Task) -> bool:
-    return has_capability(task, LoopDeclaringTask) and task.has_own_loop
 
 
 def assess(
@@ -394,13 +387,13 @@ def assess(
         references: Trains on the validator's shard.
         evaluate: Returns the result and the chain's metric of a model, given with its digest, on the validator's shard.
             It may remember results, because the round's model is the next round's parent.
-        cosines: The result of ``engine.compute_cosines`` for the scored updates, if workers have computed it.
+        cosines: The result of ``engine.updates.compute_cosines`` for the scored updates, if workers have computed it.
 
     Raises:
         NotFoundError: If a payload, the parent model or one of its moments is not available.
     """
     scoring = duty.scoring
-    parent = engine.get_model(duty.parent.model)
+    parent = engine.models.get(duty.parent.model)
     aggregated = engine.build_round(scoring.params, scoring.body, duty.parent, restart=scoring.restart)
 
     parent_evaluation, _ = evaluate(duty.parent.model, parent)
@@ -413,7 +406,7 @@ def assess(
     )
 
     if cosines is None and scoring.body.scored:
-        cosines = engine.compute_cosines(scoring.scored_headers, references.build(duty, aggregated, evaluate))
+        cosines = engine.updates.compute_cosines(scoring.scored_headers, references.build(duty, aggregated, evaluate))
     scores, novelties = ((), ()) if cosines is None else _encode_cosines(cosines)
 
     return Measurement(
@@ -433,7 +426,7 @@ def _encode_cosines(cosines: Float64s) -> tuple[tuple[int, ...], tuple[int, ...]
     return scores, novelties[0] if novelties else ()
 
 
-def train_briefly(task: Task, model: Vector, shard: Examples, settings: TrainSettings, seed: int) -> Vector:
+def train_briefly(learner: Learner, model: Model, settings: TrainSettings, seed: int) -> Model:
     """Return a model after training on a sample of a shard, for at most one epoch.
 
     A gradient would serve worse. If the data is non-IID, it is dominated by the few directions in which the loss is
@@ -441,31 +434,19 @@ def train_briefly(task: Task, model: Vector, shard: Examples, settings: TrainSet
     idea is from FLTrust (Cao, Fang, Liu and Gong, NDSS 2021, arXiv 2012.13995), which trains only the parent.
 
     Args:
-        task: Trains the model.
-        model: Where the training starts, of shape (D,).
-        shard: The examples, of which at most ``REFERENCE_EXAMPLES`` are used.
+        learner: Trains on at most ``REFERENCE_EXAMPLES`` of its rows.
+        model: Where the training starts.
         settings: The training's settings. They are cut to one epoch, unless the task has its own loop.
         seed: Chooses the sample and the order of batches.
-
-    Returns:
-        The trained model, of shape (D,). With several partitions, it has the sum of their changes.
     """
-    if has_capability(task, PartitionedTask):  # each example stands for a whole partition
-        parts = [shard[index : index + 1] for index in range(len(shard))]
-    elif len(shard) > REFERENCE_EXAMPLES:
-        drawn_indices = np.random.default_rng(seed).choice(len(shard), REFERENCE_EXAMPLES, replace=False)
-        parts = [shard[np.sort(drawn_indices)]]
-    else:
-        parts = [shard]
+    if learner.rows is not None and learner.size > REFERENCE_EXAMPLES:
+        drawn_indices = np.random.default_rng(seed).choice(learner.size, REFERENCE_EXAMPLES, replace=False)
+        learner = learner.with_examples(learner.rows[np.sort(drawn_indices)])
 
     # A loop that a person wrote may rely on its number of steps, as a schedule of the learning rate does.
-    if not _has_own_loop(task):
-        settings = _limit_to_epoch(settings, len(parts[0]))
-
-    trained = (train_many(task, [model], [part], settings, [seed])[0].vector for part in parts)
-    first = next(trained)
-    with np.errstate(all="ignore"):
-        return sum((vector - model for vector in trained), start=first)
+    if not learner.workload.has_own_loop:
+        settings = _limit_to_epoch(settings, learner.size)
+    return learner.fit(model, settings, seed)
 
 
 def _encode_cosine(cosine: float) -> int:

@@ -1,4 +1,4 @@
-"""Everything that a node computes with tensors: train, encode, decode, score and aggregate.
+"""What the validators of a process compute together: the model that a round's updates make.
 
 Theory of operation: every result is a pure function of its inputs, and the digests of the inputs identify it. So
 results can be cached, and all nodes of a process can share one engine. A result that several validators need is then
@@ -13,44 +13,35 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import partial
-from typing import NamedTuple
 
-import numpy as np
-
-from flobc.errors import NotFoundError
-from flobc.learning.task_api.calls import judge_many
-from flobc.learning.task_api.task import Evaluation, Examples, Task, Vector
-from flobc.node.aggregation import Aggregated, CheckedPayload, Sources, UpdateEngine
-from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
+from flobc.learning.task_api.task import Evaluation, Vector
+from flobc.node.aggregation import Aggregated, Sources, UpdateEngine
+from flobc.node.certified_models import CertifiedModels
+from flobc.node.local_update import UpdateCoding
 from flobc.node.mapped_vectors import move_to_file, release
 from flobc.node.memo import ByteBoundedMemo
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.plugin_calls import PluginRound, score_by_plugin
+from flobc.node.received_updates import ReceivedUpdates
 from flobc.node.round_results import Summand, WeightedUpdate, build_unchanged_result, get_inputs, get_optimizer_state
 from flobc.node.step_computation import StateMemory
 from flobc.numerics.aggregation.weighted_mean import PartialSums, compute_partial_sum, compute_peaks
-from flobc.numerics.codecs.chunking import EncodedSource
-from flobc.numerics.directions import Direction, Reference
-from flobc.numerics.flat_vectors import NORM_BITS
+from flobc.numerics.directions import Direction
 from flobc.numerics.numba_support import Float64s
 from flobc.numerics.thread_pool import inline, spread
-from flobc.ports.stores import ModelStore, Payload, StepStore
+from flobc.ports.stores import Payload, StepStore
 from flobc.protocol.blocks import FACTOR_ONE, Body, Header, compute_header_digest
 from flobc.protocol.chain_metric import NO_METRIC
 from flobc.protocol.consensus.state import ClosedRound
 from flobc.protocol.genesis import SCORE_ONE, Genesis
-from flobc.protocol.messages import Fault, RoundResult, UpdateHeader
+from flobc.protocol.messages import RoundResult
 from flobc.protocol.params import ChainParams
 from flobc.protocol.score_by_loss_or_accuracy import LOSS_LIMIT
 
 CACHE_BYTES = 512 * 1024 * 1024
 """Default size of the cache for candidates. The other caches are smaller."""
-READABLE_BYTES = 128 * 1024 * 1024
-"""At most this much of decrypted updates stays in memory. Each is read to check, to add and to score it."""
 COMMON_DIRECTIONS_BYTES = 2 * 1024 * 1024
 """Validators in one process share their training on the common examples, unless its result is larger than this."""
-KNOWN_FAULTS = 1 << 16
-"""The faults of this many updates are remembered, which is more than a round can have."""
 
 
 def to_micros(evaluation: Evaluation) -> tuple[int, int]:
@@ -72,18 +63,10 @@ def encode_metric(value: float) -> int:
     return 0 if round(scaled) == NO_METRIC else round(scaled)  # a real value must not look like a missing one
 
 
-class _Readable(NamedTuple):
-    """An update's chunks as its trainer encoded them."""
-
-    size_bytes: int
-    chunks: Sequence[bytes]
-
-
 class LearningEngine:
-    """All tensor computations of a node, for one chain. Thread-safe.
+    """Aggregates the rounds of one chain. Thread-safe.
 
     Args:
-        task: Trains and evaluates models.
         genesis: The chain, which fixes the model's layout and the codec.
         models: Has the certified models, and receives the vectors that aggregation makes.
         load_payload: Returns the payload of the update with an id, or None if it is not available.
@@ -97,15 +80,15 @@ class LearningEngine:
 
     Attributes:
         coding: How the chain's updates are computed and encoded.
+        updates: Reads and checks single updates.
         assessing: A validator enters this context manager for each pass of joint scoring.
         common_directions: A cache for how training on the common examples moves the models of a round.
     """
 
     def __init__(
         self,
-        task: Task,
         genesis: Genesis,
-        models: ModelStore,
+        models: CertifiedModels,
         load_payload: Callable[[bytes], Payload | None],
         cache_bytes: int = CACHE_BYTES,
         reader: PayloadReader | None = None,
@@ -115,17 +98,17 @@ class LearningEngine:
         decoded_bytes: int = 0,
         overwrites_state: bool = False,
     ) -> None:
-        self.task = task
         self.genesis = genesis
-        self.reader = reader or PayloadReader(genesis)
+        self.models = models
         self.coding = UpdateCoding(genesis)
-        self._updates = UpdateEngine(genesis, self.reader)
-        self._models = models
+        self.reader = reader or PayloadReader(genesis)
+        self._arithmetic = UpdateEngine(genesis, self.reader)
+        self.updates = ReceivedUpdates(
+            self._arithmetic, models, load_payload, cache_bytes, decoded_bytes=0 if saves_memory else decoded_bytes
+        )
         self._steps = steps
-        self._load_payload = load_payload
 
         self._saves_memory = saves_memory
-        self._decoded_bytes = 0 if saves_memory else decoded_bytes
         self._state_memory = StateMemory.NEW
         if overwrites_state:
             self._state_memory = StateMemory.NONE
@@ -133,126 +116,15 @@ class LearningEngine:
             self._state_memory = StateMemory.OLD
         self.assessing: AbstractContextManager[object] = threading.Lock() if saves_memory else nullcontext()
 
-        # Caches of vectors, by digest.
-        self._certified = ByteBoundedMemo[Vector](cache_bytes // 4, lambda model: model.nbytes, minimum=1)
         self.common_directions = ByteBoundedMemo[Direction](COMMON_DIRECTIONS_BYTES, len, minimum=0)
-
-        # Caches of single updates, by update id.
-        self._readable = ByteBoundedMemo[_Readable](
-            min(cache_bytes // 2, READABLE_BYTES), lambda readable: readable.size_bytes, minimum=0
-        )
-        self._checked = ByteBoundedMemo[CheckedPayload](
-            cache_bytes, lambda checked: 0 if checked.candidate is None else checked.candidate.nbytes, minimum=1
-        )
-        self._faults = ByteBoundedMemo[Fault](KNOWN_FAULTS, lambda _: 1)
 
         # Caches of whole rounds. Validators in one process are at nearly the same pass, so only the newest one is kept.
         self._built = ByteBoundedMemo[Aggregated](0, lambda _: 1, minimum=1)
-        self._opened_updates = ByteBoundedMemo[EncodedSource](0, lambda _: 1, minimum=int(self._decoded_bytes > 0))
         self._results = ByteBoundedMemo[RoundResult](4096, lambda result: 32 + len(result.shares))
 
     def hold(self, direction: Direction) -> Direction:
         """Return a direction in the form in which it waits for its next use."""
         return replace(direction, mantissas=move_to_file(direction.mantissas)) if self._saves_memory else direction
-
-    def get_model(self, digest: bytes) -> Vector:
-        """Return the certified model with this digest, of shape (D,).
-
-        Raises:
-            NotFoundError: If it is not stored.
-        """
-        return self._certified.get(digest, lambda: self.load_model(digest))
-
-    def load_model(self, digest: bytes) -> Vector:
-        """Return a stored vector like ``get_model``, but leave the cache to the models that are used again."""
-        model = self._models.get(digest)
-        if model is None:
-            raise NotFoundError(f"Model {digest.hex()[:12]} is not stored here; nodes keep only the newest models.")
-        return model
-
-    def train_updates(self, model: bytes, trainings: Sequence[Training]) -> tuple[Vector, list[TrainedUpdate]]:
-        """Return the certified model with the digest ``model``, and the results of ``trainings`` that start from it.
-
-        All trainings must have the same settings.
-
-        Raises:
-            NotFoundError: If the model is not stored.
-        """
-        base = self.get_model(model)
-        return base, train_updates(self.task, self.coding, base, trainings)
-
-    def evaluate_vectors(self, vectors: Sequence[Vector], examples: Examples) -> list[tuple[int, int]]:
-        """Return (loss, accuracy) on ``examples`` of each model of shape (D,), in 1e-6 units."""
-        return [to_micros(evaluation) for evaluation in judge_many(self.task, vectors, examples)]
-
-    def remember_own(self, update: bytes, chunks: Sequence[bytes], candidate: Vector | None) -> None:
-        """Cache an update that this process encoded itself, so that its validators need not decrypt or decode it.
-
-        Args:
-            update: The update's id.
-            chunks: Its chunks before encryption.
-            candidate: The model (D,) that validators score, or None if it was not computed.
-        """
-        self._readable.put(update, _Readable(sum(map(len, chunks)), chunks))
-        if candidate is not None:
-            self._checked.put(update, CheckedPayload(candidate, Fault.NONE))
-
-    def remember_faultless(self, update: bytes) -> None:
-        """Note that an honest trainer in this process made an update, so that ``find_fault`` need not decode it."""
-        self._faults.put(update, Fault.NONE)
-
-    def check(
-        self, base: bytes, update: bytes, header: UpdateHeader, recipients: Sequence[bytes] = ()
-    ) -> CheckedPayload:
-        """Decode an update, and return its candidate or its objective fault (ROUND-8).
-
-        Args:
-            base: The digest of the model from which the update starts.
-            update: The update's id.
-            header: Its signed header.
-            recipients: The reading keys of all validators, which are needed to judge an encrypted update (PRIV-6).
-
-        Raises:
-            NotFoundError: If the base or the payload is not stored.
-        """
-
-        def compute() -> CheckedPayload:
-            return self._updates.check(
-                header, self.get_model(base), lambda: self._read_update(update, header, recipients)
-            )
-
-        return self._checked.get(update, compute)
-
-    def find_fault(self, update: bytes, header: UpdateHeader, recipients: Sequence[bytes] = ()) -> Fault:
-        """Return an update's objective fault, without building a candidate; otherwise like ``check`` (ROUND-8)."""
-        read = partial(self._read_update, update, header, recipients)
-        return self._faults.get(update, lambda: self._updates.check(header, None, read).fault)
-
-    def compute_cosines(self, headers: Sequence[UpdateHeader], reference: Reference) -> Float64s:
-        """Return the cosine of each accepted update with a reference, and its novelty if the reference has a new part.
-
-        For an update u, the reference r and its new part n, these are u.r / (|u| |r|) and u.n / (|u| |r|). Both are 0
-        if u or r has no length.
-
-        Returns:
-            One row for each update, with one or two columns.
-
-        Raises:
-            NotFoundError: If a payload is not stored.
-            LocalProtocolError: If a payload is faulty.
-        """
-        cache_key = hashlib.sha256(b"".join(header.update_id for header in headers)).digest()
-        open_updates = partial(self._updates.open_updates, headers, self._read_update, self._decoded_bytes)
-        with spread():  # over all threads of the pool
-            products = self._updates.multiply(self._opened_updates.get(cache_key, open_updates), reference)
-
-        # The reference stays valid. Only its mapped pages leave this process's memory.
-        for direction in reference.directions:
-            release(direction.mantissas)
-
-        lengths = reference.length * np.array([[header.norm] for header in headers], np.float64) / 2**NORM_BITS
-        cosines: Float64s = np.divide(products, lengths, out=np.zeros_like(products), where=lengths > 0)
-        return cosines
 
     def score_by_plugin(self, params: ChainParams, body: Body, parent: Header, **own: object) -> tuple[int, ...]:
         """Return the score in 1e-6 that the chain's plug-in gives each scored update of a round (JOINT-11).
@@ -274,33 +146,9 @@ class LearningEngine:
             discount = decision.discount * decision.clip // FACTOR_ONE
             summands.append(Summand(body.headers[index], weight=1, discount=discount))
 
-        plugin_round = PluginRound(params, body, parent, self.get_model(parent.model), self.load_model)
-        with self._updates.reading_rows(summands, self._read_update) as rows:
+        plugin_round = PluginRound(params, body, parent, self.models.get(parent.model), self.models.load)
+        with self._arithmetic.reading_rows(summands, self.updates.read) as rows:
             return score_by_plugin(plugin_round, rows, **own)
-
-    def read_boxes(self, header: UpdateHeader) -> bytes:
-        """Return the chunk of a masked update that has the validators' boxes (MASK-7).
-
-        Raises:
-            NotFoundError: If the payload is not stored.
-        """
-        return bytes(self._read_update(header.update_id, header)[0])
-
-    def _read_update(self, update: bytes, header: UpdateHeader, recipients: Sequence[bytes] = ()) -> Sequence[bytes]:
-        """Return the readable chunks of an update.
-
-        Only updates that a quorum has accepted are read without ``recipients``. So a cached result is right for both.
-        """
-
-        def load() -> _Readable:
-            payload = self._load_payload(update)
-            if payload is None:
-                raise NotFoundError(
-                    f"The payload of update {update.hex()[:12]} is not stored here; fetch it from a validator."
-                )
-            return _Readable(header.size_bytes, self._updates.read(Payload(header, payload.chunks), recipients))
-
-        return self._readable.get(update, load).chunks
 
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         """Compute and store the step and the vectors of a closed round, and return the round's result (AGG).
@@ -315,7 +163,7 @@ class LearningEngine:
         """Do the work of ``aggregate``, without its cache."""
         # Scoring is over, so what it has cached is freed first.
         self.common_directions.clear()
-        self._opened_updates.clear()
+        self.updates.end_scoring()
 
         restart = closed.template.restart
         if not get_inputs(closed.body):
@@ -344,13 +192,13 @@ class LearningEngine:
             return result
 
         # Remove the parent's vectors from the store before they change. Remove the new model too, to reuse its memory.
-        vectors = {digest: self.load_model(digest) for digest in parent.vectors}
+        vectors = {digest: self.models.load(digest) for digest in parent.vectors}
         self.release_vectors(frozenset())
 
         load = partial(_load_unshared, vectors.__getitem__, parent)
-        sources = Sources(self._read_update, load, closed.body.unmasking, round=(closed.body, parent))
+        sources = Sources(self.updates.read, load, closed.body.unmasking, round=(closed.body, parent))
         with inline():  # no node waits for this, so the other cores stay free for the nodes that fetch the step
-            aggregated = self._updates.aggregate(
+            aggregated = self._arithmetic.aggregate(
                 closed.params, inputs, vectors[parent.model], state, sources, state_memory=StateMemory.OLD
             )
         self._store_vectors(aggregated)
@@ -358,9 +206,9 @@ class LearningEngine:
 
     def _store_vectors(self, aggregated: Aggregated) -> None:
         for digest, vector in aggregated.vectors.items():
-            self._models.put(digest, vector)
+            self.models.store.put(digest, vector)
             release(vector)
-        self._certified.put(aggregated.result.model, aggregated.model)  # the next round starts from it
+        self.models.remember(aggregated.result.model, aggregated.model)
 
     def list_summands(self, params: ChainParams, body: Body, parent: Header, *, restart: bool) -> list[Summand]:
         """Return the terms of the round's weighted sum, which worker processes can add for ``build_round``.
@@ -370,7 +218,7 @@ class LearningEngine:
         inputs = get_inputs(body)
         if _compute_round_key(inputs, parent, restart) in self._built:
             return []
-        return self._updates.list_summands(params, inputs)
+        return self._arithmetic.list_summands(params, inputs)
 
     def compute_peaks(self, summands: Sequence[Summand]) -> Vector:
         """Return each coordinate's largest magnitude in some of a round's updates.
@@ -379,7 +227,7 @@ class LearningEngine:
             NotFoundError: If a payload is not stored.
             LocalProtocolError: If a payload is faulty.
         """
-        with self._updates.reading_rows(summands, self._read_update) as rows:
+        with self._arithmetic.reading_rows(summands, self.updates.read) as rows:
             return compute_peaks(rows)
 
     def compute_partial_sum(self, summands: Sequence[Summand], peaks: Sequence[Vector]) -> Float64s:
@@ -389,7 +237,7 @@ class LearningEngine:
             NotFoundError: If a payload is not stored.
             LocalProtocolError: If a payload is faulty.
         """
-        with self._updates.reading_rows(summands, self._read_update) as rows:
+        with self._arithmetic.reading_rows(summands, self.updates.read) as rows:
             return compute_partial_sum(rows, peaks)
 
     def build_round(
@@ -414,20 +262,20 @@ class LearningEngine:
 
         def compute() -> Aggregated:
             self._built.clear()  # first, so that the models of two passes are not in memory together
-            parent_model = self.get_model(parent.model)
+            parent_model = self.models.get(parent.model)
             if not inputs:
                 return Aggregated(build_unchanged_result(parent, restart=restart), {parent.model: parent_model}, b"")
 
             state = get_optimizer_state(params, parent, restart=restart)
             sources = Sources(
-                read=self._read_update,
-                load=partial(_load_unshared, self.load_model, parent),
+                read=self.updates.read,
+                load=partial(_load_unshared, self.models.load, parent),
                 unmasking=body.unmasking,
                 partial=sums,
                 round=(body, parent),
             )
             with spread():
-                aggregated = self._updates.aggregate(
+                aggregated = self._arithmetic.aggregate(
                     params, inputs, parent_model, state, sources, state_memory=self._state_memory
                 )
 
@@ -449,23 +297,19 @@ class LearningEngine:
 
     def keep_models(self, digests: frozenset[bytes]) -> None:
         """Delete all models and steps except these."""
-        self._models.keep_only(digests)
+        self.models.keep_only(digests)
         if self._steps is not None:
             self._steps.keep_only(digests)
-        self._certified.drop(lambda key: key not in digests)
-
-    def release_vectors(self, kept: frozenset[bytes]) -> None:
-        """Delete all vectors except these from the store and the caches, and forget the rounds that made them."""
-        self._models.keep_only(kept)
-        self._certified.drop(lambda key: key not in kept)
-        self._built.clear()
-        self._results.clear()
 
     def drop_updates(self, updates: Collection[bytes]) -> None:
         """Evict these updates."""
-        self._checked.drop(lambda key: key in updates)
-        self._faults.drop(lambda key: key in updates)
-        self._readable.drop(lambda key: key in updates)
+        self.updates.drop(updates)
+
+    def release_vectors(self, kept: frozenset[bytes]) -> None:
+        """Delete all vectors except these from the store and the caches, and forget the rounds that made them."""
+        self.models.keep_only(kept)
+        self._built.clear()
+        self._results.clear()
 
 
 def _load_unshared(load: Callable[[bytes], Vector], parent: Header, digest: bytes) -> Vector:

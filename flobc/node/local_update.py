@@ -4,24 +4,21 @@ Nothing here needs a key or the chain's state, so it can run in another process 
 """
 
 import math
-from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import cast
 
 import numpy as np
 
-from flobc.errors import PayloadFault, UsageError
-from flobc.learning.privacy.default_generators import secret_defaults
-from flobc.learning.privacy.dp_sgd import Mechanism, train_privately
+from flobc.errors import PayloadFault
+from flobc.learning.learners.models import Model, read_vector
+from flobc.learning.learners.port import Learner, Trained, TrainJob
+from flobc.learning.privacy.dp_sgd import Mechanism
 from flobc.learning.privacy.secret_seed import SecretSeed
-from flobc.learning.task_api.calls import has_train_many
-from flobc.learning.task_api.capabilities import FeedbackTask, PartitionedTask, StatefulTask, has_capability
 from flobc.learning.task_api.model_spec import build_step_coding, get_update_codec
 from flobc.learning.task_api.stopping import StopSignal, ignore_steps, observed_by, stoppable_by
-from flobc.learning.task_api.task import Examples, Task, TrainResult, TrainSettings, Vector
-from flobc.learning.task_api.unread_settings import requiring_reads
+from flobc.learning.task_api.task import TrainSettings, Vector
+from flobc.node.certified_models import CertifiedModels
 from flobc.node.masked_updates import find_masked_coding
 from flobc.numerics.codecs.chunking import EncodedUpdate, decode_update, encode_update
 from flobc.numerics.codecs.quantization import EncoderInput, encode_floats
@@ -76,7 +73,7 @@ class Training:
     Attributes:
         model: The digest of the certified model on which the update is based.
         start: The vector (D,) from which the training starts; None means the certified model.
-        shard: The trainer's examples.
+        learner: Trains on the trainer's data.
         settings: The optimiser, learning rate and length of this round's training.
         seed: The public seed, for the order of batches.
         encodes: Whether to encode the result as an update.
@@ -85,7 +82,7 @@ class Training:
         ahead: Whether to compute the update's candidate too, because validators in the same process will need it.
         continues: Whether the next training may start from the trained vector.
         secret: 32 bytes from which all noise follows, that of a private update and that of the task's own code.
-        state: The trainer's own state, or None if the task has none.
+        state: The trainer's own state, if the workload keeps one.
         feedback: The results of the evaluations of earlier rounds, if the task uses them.
         carry: Progress that no earlier update contains, for the trained coordinates. It is added to the certified
             model before the training.
@@ -96,7 +93,7 @@ class Training:
 
     model: bytes
     start: Vector | None
-    shard: Examples
+    learner: Learner
     settings: TrainSettings
     seed: int
     encodes: bool = False
@@ -104,29 +101,28 @@ class Training:
     ahead: bool = False
     continues: bool = True
     secret: bytes = field(default=b"", repr=False)
-    state: bytes | None = field(default=None, repr=False)
+    state: bytes = field(default=b"", repr=False)
     feedback: Sequence[bytes] = field(default=(), repr=False)
     carry: Vector | None = None
     stop: StopSignal | None = None
     on_steps: Callable[[int], None] = ignore_steps
 
-    def get_start(self, base: Vector) -> Vector:
-        """Return the vector (D,) to start from. ``base`` is the certified model."""
-        if self.carry is None:
-            return base if self.start is None else self.start
+    def build_job(self, base: Vector, placed: Model) -> TrainJob:
+        """Return the learner's job. ``base`` is the certified model (D,), and ``placed`` the same at the learner."""
+        start = placed if self.start is None else self.start
+        if self.carry is not None:
+            with_carry = base.copy()
+            with_carry[: len(self.carry)] += self.carry
+            start = with_carry
 
-        start = base.copy()
-        start[: len(self.carry)] += self.carry
-        return start
+        # The seed is secret (PRIV-14). With the model's digest, a chain that starts again from the same genesis gets
+        # new noise for other models.
+        seed = SecretSeed(self.seed, self.secret).derive(self.model.hex()) if self.secret else self.seed
+        return TrainJob(start, self.settings, seed, self.state, self.feedback)
 
     def is_stopped(self, steps: int = 0) -> bool:
         """Return whether the training has to stop once it has taken this many steps."""
         return self.stop is not None and steps >= self.stop.get_max_steps()
-
-    def build_task_seed(self) -> int:
-        """Return the seed that the task gets (PRIV-14). Without a secret, this is the public seed."""
-        # With the model's digest, a chain that starts again from the same genesis gets new noise for other models.
-        return SecretSeed(self.seed, self.secret).derive(self.model.hex()) if self.secret else self.seed
 
 
 @dataclass(frozen=True)
@@ -138,7 +134,7 @@ class TrainedUpdate:
             stay in memory for too long.
         update: The encoded update, or None if it was not requested or its numbers cannot be encoded.
         state: The trainer's new state, if the task has one.
-        examples: The number of examples that a task with partitions reports, because only the task knows their sizes.
+        examples: The number of the trainer's examples.
         loss: The mean training loss.
         steps: How many steps the training has taken, or 1 if it cannot be stopped.
         is_stopped: Whether it was stopped. It then has no update.
@@ -147,109 +143,76 @@ class TrainedUpdate:
     vector: Vector | None
     update: EncodedUpdate | None
     state: bytes = field(default=b"", repr=False)
-    examples: int | None = None
+    examples: int = 1
     loss: float = math.nan
     steps: int = 1
     is_stopped: bool = False
 
 
-class RemoteTraining(ABC):
-    """Stands in for a task, and trains and encodes in other processes. It is not a capability that a task can have."""
-
-    @abstractmethod
-    def train_updates(self, coding: UpdateCoding, base: Vector, trainings: Sequence[Training]) -> list[TrainedUpdate]:
-        """Return the result of the module's function ``train_updates`` for this task."""
-
-
-def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Sequence[Training]) -> list[TrainedUpdate]:
+def train_updates(
+    coding: UpdateCoding, base: Vector, placed: Model, trainings: Sequence[Training]
+) -> list[TrainedUpdate]:
     """Compute several trainings, and encode their updates.
 
     Args:
-        task: Trains the models, or passes the work to other processes if it is a ``RemoteTraining``.
         coding: How the chain's updates are computed and encoded.
         base: The certified model on which all updates are based, of shape (D,).
+        placed: The same model where the learners compute.
         trainings: One or more trainings with the same settings.
 
     Returns:
         One result for each training, in the same order.
-
-    Raises:
-        UsageError: If the task returns another number of results.
     """
-    if isinstance(task, RemoteTraining):
-        return task.train_updates(coding, base, trainings)
-
     signals = [training.stop for training in trainings if training.stop is not None]
     with stoppable_by(signals), observed_by(trainings[0].on_steps):
-        outcomes = deque(_run_trainings(task, coding, base, trainings))
-    if len(outcomes) != len(trainings):
-        raise UsageError(f"{task.name} trained {len(outcomes)} models instead of {len(trainings)}; fix its train_many.")
+        results = deque(_run_jobs(coding, trainings, [training.build_job(base, placed) for training in trainings]))
 
-    has_partitions = has_capability(task, PartitionedTask)
     updates = []
     for training in trainings:
-        result, state = outcomes.popleft()  # so that each vector is freed as soon as it is encoded
+        result = results.popleft()  # so that each model is freed as soon as it is encoded
         if training.is_stopped(result.steps):
-            trained = TrainedUpdate(result.vector, None, is_stopped=True)
+            trained = TrainedUpdate(read_vector(result.model), None, is_stopped=True)
         else:
-            trained = finish_training(coding, base, training, result.vector)
-
-        examples = max(1, result.examples) if has_partitions else None
-        updates.append(replace(trained, state=state, examples=examples, loss=result.loss, steps=result.steps))
+            trained = finish_training(coding, base, training, read_vector(result.model))
+        updates.append(
+            replace(trained, state=result.state, examples=result.examples, loss=result.loss, steps=result.steps)
+        )
     return updates
 
 
-def _run_trainings(
-    task: Task, coding: UpdateCoding, base: Vector, trainings: Sequence[Training]
-) -> list[tuple[TrainResult, bytes]]:
-    """Return the result of each training with the trainer's new state, which is empty if the task has none."""
-    if coding.mechanism is not None:
-        return [(_train_privately(task, coding.mechanism, base, training), b"") for training in trainings]
-    if trainings[0].state is not None:
-        return [_train_with_state(task, base, training) for training in trainings]
-
-    with requiring_reads(task, trainings[0].settings) as settings:
-        return [(result, b"") for result in _train_all(task, base, trainings, settings)]
+def _run_jobs(coding: UpdateCoding, trainings: Sequence[Training], jobs: Sequence[TrainJob]) -> list[Trained]:
+    if coding.mechanism is None:
+        learners = [training.learner for training in trainings]
+        return learners[0].workload.train(learners, jobs)
+    return [
+        training.learner.train_privately(job, coding.mechanism, training.secret)
+        for training, job in zip(trainings, jobs, strict=True)
+    ]
 
 
-def _train_all(task: Task, base: Vector, trainings: Sequence[Training], settings: TrainSettings) -> list[TrainResult]:
-    """Run the trainings in one call of the task's ``train_many``, or one by one if the task has no such method."""
-    if not has_train_many(task):
-        return [_train_one(task, base, training, settings) for training in trainings]
+@dataclass(frozen=True)
+class TrainingEngine:
+    """Computes the trainings of one process's trainers. Thread-safe.
 
-    starts = [training.get_start(base) for training in trainings]
-    seeds = [training.build_task_seed() for training in trainings]
-    with secret_defaults(seeds[0]) as seeded_libraries:
-        results = task.train_many(starts, [training.shard for training in trainings], settings, seeds)
+    Attributes:
+        coding: How the chain's updates are computed and encoded.
+        models: Has the certified models.
+        compute: The function ``train_updates``, or one that calls it in another process.
+    """
 
-    if seeded_libraries and len(trainings) > 1:
-        raise UsageError(
-            "The task's train_many sets a global seed, so its trainers could get the same noise; give each a "
-            "generator with its own seed, or remove train_many."
-        )
-    return results
+    coding: UpdateCoding
+    models: CertifiedModels
+    compute: Callable[[UpdateCoding, Vector, Model, Sequence[Training]], list[TrainedUpdate]] = train_updates
 
+    def train_updates(self, trainings: Sequence[Training]) -> tuple[Vector, list[TrainedUpdate]]:
+        """Return the certified model (D,) and the results of trainings that share it and their settings.
 
-def _train_one(task: Task, base: Vector, training: Training, settings: TrainSettings) -> TrainResult:
-    seed = training.build_task_seed()
-    with secret_defaults(seed):
-        return task.train(training.get_start(base), training.shard, settings, seed)
-
-
-def _train_privately(task: Task, mechanism: Mechanism, base: Vector, training: Training) -> TrainResult:
-    rate = training.settings.learning_rate
-    vector = train_privately(task, training.get_start(base), training.shard, rate, mechanism, training.secret)
-    return TrainResult(vector, len(training.shard), math.nan, steps=len(training.shard))
-
-
-def _train_with_state(task: Task, base: Vector, training: Training) -> tuple[TrainResult, bytes]:
-    """Run a training of a task whose trainers keep their own state, and return its result and the new state."""
-    seed = training.build_task_seed()
-    with requiring_reads(task, training.settings) as settings, secret_defaults(seed):
-        arguments = (training.get_start(base), training.shard, settings, seed, training.state or b"")
-        if training.feedback and has_capability(task, FeedbackTask):
-            return task.train_with_feedback(*arguments, feedback=training.feedback)
-        return cast(StatefulTask, task).train_with_state(*arguments)
+        Raises:
+            NotFoundError: If the model is not stored.
+        """
+        digest = trainings[0].model
+        base = self.models.get(digest)
+        return base, self.compute(self.coding, base, self.models.place(digest, base), trainings)
 
 
 def finish_training(coding: UpdateCoding, base: Vector, training: Training, vector: Vector) -> TrainedUpdate:

@@ -120,7 +120,7 @@ class PublicDirections:
         key = self._compute_key(b"model", height)
         if digest is None:
             return self._find_sketch(key)
-        return self._find_sketch(key, lambda: self.sketcher.sketch(self._engine.load_model(digest)))
+        return self._find_sketch(key, lambda: self.sketcher.sketch(self._engine.models.load(digest)))
 
     def _find_sketch(self, key: bytes, compute: Callable[[], Vector] | None = None) -> Vector | None:
         """Return a stored sketch. If it is missing, store and return the result of ``compute``, or return None."""

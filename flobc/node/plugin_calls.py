@@ -12,7 +12,9 @@ from typing import Any
 
 import numpy as np
 
-from flobc.learning.task_api.task import Examples, Task, TrainSettings, Vector
+from flobc.learning.learners.models import read_vector
+from flobc.learning.learners.port import Learner
+from flobc.learning.task_api.task import Examples, TrainSettings, Vector
 from flobc.numerics.flat_vectors import UpdateRows
 from flobc.numerics.numba_support import Float32s
 from flobc.protocol.blocks import Body, Header
@@ -181,20 +183,20 @@ def score_by_plugin(plugin_round: PluginRound, rows: UpdateRows, **own: Any) -> 
     return tuple(round(score_by_trainer[plugin_round.body.decisions[index].trainer] * PPM) for index in scored_indices)
 
 
-def build_train(task: Task, own: Examples, settings: TrainSettings, seed: int) -> Callable[..., Vector]:
+def build_train(learner: Learner, settings: TrainSettings, seed: int) -> Callable[..., Vector]:
     """Return the function ``Context.train`` of one node.
 
     Args:
-        task: Trains the model that a plug-in passes.
-        own: The node's examples, which are used unless the plug-in passes others.
+        learner: Trains the model that a plug-in passes, on the node's data unless the plug-in passes other examples.
         settings: The settings in force, which the plug-in may change by keyword.
         seed: The seed of every such training.
     """
 
-    def train(model: Vector, examples: Examples = own, **changes: Any) -> Vector:
+    def train(model: Vector, examples: Examples | None = None, **changes: Any) -> Vector:
         if "steps" in changes or "epochs" in changes:  # either one replaces both in the chain's settings
             changes = {"steps": None, "epochs": None, **changes}
-        return task.train(np.array(model, np.float32), examples, replace(settings, **changes), seed).vector
+        chosen = learner if examples is None else learner.with_examples(examples)
+        return read_vector(chosen.fit(np.array(model, np.float32), replace(settings, **changes), seed))
 
     return train
 

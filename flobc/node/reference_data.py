@@ -20,9 +20,10 @@ import numpy.typing as npt
 
 from flobc.errors import TransientError
 from flobc.host.process_pool import WorkerDied
-from flobc.learning.task_api.capabilities import PartitionedTask, has_capability
+from flobc.learning.learners.models import Model, read_vector
+from flobc.learning.learners.port import Learner
 from flobc.learning.task_api.common_examples import EXAMPLES_PER_CLASS, CommonExamples, read_arrays
-from flobc.learning.task_api.task import Examples, Indices, Task, TrainSettings, Vector, concatenate
+from flobc.learning.task_api.task import Examples, Indices, TrainSettings, concatenate
 from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.learning.task_api.validation_budget import sample_evenly
 from flobc.protocol.genesis import Genesis
@@ -45,18 +46,17 @@ class ReferenceData:
     """Draws the examples for one validator's references.
 
     Args:
-        task: Trains and evaluates the model that tests the common examples.
+        learner: Has the validator's own examples, and trains the model that tests the common ones.
         genesis: The chain, which has the settings of this training.
-        shard: The validator's own examples.
         common: The chain's common examples, or None to use the shard as it is.
 
     Attributes:
         refusal: Why the validator does not use the common examples, as a clause, or None.
     """
 
-    def __init__(self, task: Task, genesis: Genesis, shard: Examples, common: CommonExamples | None) -> None:
-        self._shard = shard
-        self.refusal = None if common is None else _find_refusal(task, genesis, shard, common)
+    def __init__(self, learner: Learner, genesis: Genesis, common: CommonExamples | None) -> None:
+        self._learner = learner
+        self.refusal = None if common is None else _find_refusal(learner, genesis, common)
         self._common = None if self.refusal else common
 
     @property
@@ -64,11 +64,12 @@ class ReferenceData:
         """Whether the validator uses common examples."""
         return self._common is not None
 
-    def draw(self, count: int, seed: int) -> Examples:
-        """Return a sample of about ``count`` examples with the agreed shares, or without common examples the shard."""
-        if self._common is None:
-            return self._shard
-        return _draw(self._shard, self._common, _fill_classes(self._shard, self._common), count, seed)
+    def draw(self, count: int, seed: int) -> Learner:
+        """Return a learner with about ``count`` examples in the agreed shares, or without common examples the own."""
+        shard = self._learner.rows
+        if self._common is None or shard is None:
+            return self._learner
+        return self._learner.with_examples(_draw(shard, self._common, _fill_classes(shard, self._common), count, seed))
 
 
 def _lacks_class(shard: Examples, common: CommonExamples) -> bool:
@@ -129,17 +130,19 @@ def _read_rows(shard: Examples, common: CommonExamples, rows: Indices) -> Exampl
     return concatenate([read_arrays(shard[rows[is_own]]), common_part])
 
 
-def _find_refusal(task: Task, genesis: Genesis, shard: Examples, common: CommonExamples) -> str | None:
+def _find_refusal(learner: Learner, genesis: Genesis, common: CommonExamples) -> str | None:
     """Test common examples against a validator's own data, and return why it must not use them, or None.
 
     The test cannot find wrong examples of a class that the validator lacks, unless they resemble a class that it has.
     A validator with a single class often misses even exchanged labels.
     """
-    if has_capability(task, PartitionedTask):
+    shard = learner.rows
+    if shard is None:
         return "the task divides its data itself"
 
     # The learning rate of a private chain is meant for clipped gradients, and a validator does not clip.
-    settings = task.default_settings if genesis.params.privacy.noise else decode_train_settings(genesis.training)
+    is_private = genesis.params.privacy.noise
+    settings = learner.workload.default_settings if is_private else decode_train_settings(genesis.training)
     settings = replace(settings, steps=_TEST_STEPS, epochs=None, schedule="constant")
 
     try:
@@ -149,7 +152,7 @@ def _find_refusal(task: Task, genesis: Genesis, shard: Examples, common: CommonE
             return refusal
         if not _lacks_class(shard, common):
             return None  # the validator uses only the class shares, so the examples need no test
-        deviations = _compare_classes(task, settings, shard, common)
+        deviations = _compare_classes(learner, settings, shard, common)
     except TransientError, WorkerDied:
         raise
     except Exception as error:  # a user's task may raise anything for examples of another form
@@ -183,7 +186,9 @@ def _find_share_refusal(shard: Examples, common: CommonExamples) -> str | None:
     return None
 
 
-def _compare_classes(task: Task, settings: TrainSettings, shard: Examples, common: CommonExamples) -> dict[Any, float]:
+def _compare_classes(
+    learner: Learner, settings: TrainSettings, shard: Examples, common: CommonExamples
+) -> dict[Any, float]:
     """Train a test model, and return by label how much worse it fits the common examples than held-out own examples.
 
     The unit is the standard deviation that true common examples would show. Classes of which the shard has fewer than
@@ -206,22 +211,24 @@ def _compare_classes(task: Task, settings: TrainSettings, shard: Examples, commo
             training_rows.append(rows)
 
     examples = _draw(shard, common, training_rows, _TEST_EXAMPLES, seed=0)
-    model = task.train(task.initial_vector(0), examples, settings, 0).vector
-    if not np.isfinite(model).all():
+    model = learner.with_examples(examples).fit(learner.workload.initial_vector(0), settings, 0)
+    if not np.isfinite(read_vector(model)).all():
         raise ArithmeticError("the training diverges")
 
     deviations = {}
     for label, rows in held_out_rows.items():
         common_rows = np.flatnonzero(common.examples.labels.ravel() == label)
-        common_losses = _measure_losses(task, model, common.examples[common_rows])
-        own_losses = _measure_losses(task, model, shard[rows])
+        common_losses = _measure_losses(learner, model, common.examples[common_rows])
+        own_losses = _measure_losses(learner, model, shard[rows])
         deviations[label] = _compare_ranks(common_losses, own_losses)
     return deviations
 
 
-def _measure_losses(task: Task, model: Vector, examples: Examples) -> npt.NDArray[np.float64]:
+def _measure_losses(learner: Learner, model: Model, examples: Examples) -> npt.NDArray[np.float64]:
     """Return the loss of each example, of shape (N,). NaN counts as infinite."""
-    losses = np.array([task.evaluate(model, examples[row : row + 1]).loss for row in range(len(examples))])
+    losses = np.array(
+        [learner.with_examples(examples[row : row + 1]).evaluate(model).loss for row in range(len(examples))]
+    )
     return np.where(np.isnan(losses), np.inf, losses)
 
 

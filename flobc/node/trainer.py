@@ -34,14 +34,14 @@ from functools import lru_cache, partial
 import numpy as np
 
 from flobc.errors import DataError, LocalProtocolError
-from flobc.learning.task_api.capabilities import ProcessTask, has_capability
+from flobc.learning.learners.port import Learner
 from flobc.learning.task_api.stopping import StopSignal
-from flobc.learning.task_api.task import Examples, TrainSettings, Vector
+from flobc.learning.task_api.task import TrainSettings, Vector
 from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.node.batched_training import AddTraining, train_batch
 from flobc.node.chain_followers import Environment
-from flobc.node.learning_engine import LearningEngine, encode_metric
-from flobc.node.local_update import TrainedUpdate, Training, load_nothing
+from flobc.node.learning_engine import encode_metric
+from flobc.node.local_update import TrainedUpdate, Training, TrainingEngine, load_nothing
 from flobc.node.masked_updates import MaskedUpdate, mask_update
 from flobc.node.payload_encryption import build_context, encrypt_chunks
 from flobc.node.seeds import derive_seed
@@ -84,7 +84,7 @@ class TrainerContext:
         feedback: The results of the evaluations of the models 1, 2 and so on, if the task uses them. The list grows.
     """
 
-    engine: LearningEngine
+    engine: TrainingEngine
     seed: int
     on_signed: Callable[[Payload, EncodedUpdate], Payload] | None = None
     ahead: bool = False
@@ -134,7 +134,7 @@ class TrainerSpec:
     Attributes:
         index: Its number, from which the seeds of its trainings follow.
         identity: Its signing key.
-        shard: Its private examples.
+        learner: Trains on its private data.
         signed: The headers that it signed before a restart.
         join: Its request to join the chain, if the genesis does not name it.
         residuals: Stores its residuals by update id. Without it, there is no error feedback.
@@ -146,7 +146,7 @@ class TrainerSpec:
 
     index: int
     identity: Identity
-    shard: Examples
+    learner: Learner
     signed: Iterable[UpdateHeader] = ()
     join: Join | None = None
     residuals: ModelStore | None = None
@@ -259,7 +259,7 @@ class TrainerNode:
         self._masking_key: Identity | None = None
         if self._state.core.cohort is not None:
             self._masking_key = derive_masking_key(spec.identity, environment.entropy)
-            examples = spec.maker.count_examples(len(spec.shard))
+            examples = spec.maker.count_examples(spec.learner.size)
             self._role = replace(self._role, masking_key=self._masking_key.public_key, examples=examples)
 
         self._last_headers: dict[int, UpdateHeader] = {}  # the updates from the last base, by k
@@ -436,7 +436,7 @@ class TrainerNode:
         if duty.k > 0 and not self._is_stoppable:
             warn_once(
                 "Trainers wait for the block after each update, as with --sync bsp, because a training of "
-                f"{self._context.engine.task.name} has only one step or cannot be stopped; see "
+                f"{self._spec.learner.workload.name} has only one step or cannot be stopped; see "
                 "`flobc docs choose-values`."
             )
             return False
@@ -508,7 +508,7 @@ class TrainerNode:
         return Training(
             model=duty.model,
             start=start,
-            shard=spec.shard,
+            learner=spec.learner,
             settings=_get_settings(state.configuration.training, duty.base_height, first_round),
             seed=derive_seed(context.seed, "train", spec.index, duty.base_height, duty.k),
             encodes=True,
@@ -516,7 +516,7 @@ class TrainerNode:
             ahead=context.ahead,
             continues=rules.is_k_wanted(state.params, 1),
             secret=b"" if context.has_public_noise and not state.params.privacy.noise else secret,
-            state=None if context.states is None else context.states.read(spec.index, duty.base_height + 1, duty.k),
+            state=b"" if context.states is None else context.states.read(spec.index, duty.base_height + 1, duty.k),
             feedback=context.feedback[: duty.base_height],
             carry=carry,
             stop=self._stop,
@@ -611,7 +611,7 @@ class TrainerNode:
             trainer=spec.identity.public_key,
             base_height=duty.base_height,
             k=duty.k,
-            num_examples=spec.maker.count_examples(trained.examples or len(spec.shard)),
+            num_examples=spec.maker.count_examples(trained.examples),
             codec=state.params.codec,
             norm=update.norm,
             payload_root=merkle_root(digests),
@@ -656,8 +656,7 @@ class TrainerNode:
             return
 
         if result.payload is None:
-            task = self._context.engine.task
-            self._has_finished = has_capability(task, ProcessTask) and task.has_finished(self._spec.shard)
+            self._has_finished = self._spec.learner.has_finished
             if not self._has_finished:
                 self._diverged_base = duty.base_height
             self._correct_status()  # now, because ``step`` sees the same inputs as before the training

@@ -9,11 +9,12 @@ from contextlib import suppress
 import numpy as np
 
 from flobc.errors import NotFoundError, UsageError
-from flobc.learning.task_api.calls import evaluate_many, evaluate_with_metric
+from flobc.learning.learners.models import Model
+from flobc.learning.learners.port import Learner
 from flobc.learning.task_api.common_examples import CommonExamples
-from flobc.learning.task_api.task import Evaluation, Examples, Vector
+from flobc.learning.task_api.task import Evaluation, Vector
 from flobc.learning.task_api.train_settings import decode_train_settings
-from flobc.learning.task_api.validation_budget import get_sample_size, sample_evenly
+from flobc.learning.task_api.validation_budget import get_sample_size
 from flobc.node.joint_score_measurement import References, assess
 from flobc.node.learning_engine import LearningEngine, encode_metric, to_micros
 from flobc.node.memo import ByteBoundedMemo
@@ -41,8 +42,8 @@ class LocalScorer:
     """A ``Scorer`` in this process.
 
     Args:
-        engine: Decodes, evaluates and aggregates. All validators of a run in one process share it.
-        shard: This validator's private examples. With a large model, it scores on a sample of them.
+        engine: Decodes and aggregates. All validators of a run in one process share it.
+        learner: Has this validator's private data. With a large model, it scores on a sample of that.
         public: This validator's sketches of the chain's models, for the novelties.
         common_examples: The chain's common examples, or None. They serve only the references.
 
@@ -56,16 +57,16 @@ class LocalScorer:
     def __init__(
         self,
         engine: LearningEngine,
-        shard: Examples,
+        learner: Learner,
         public: PublicDirections,
         common_examples: CommonExamples | None = None,
     ) -> None:
         self._engine = engine
-        self._whole_shard = shard
-        self._shard = sample_evenly(shard, get_sample_size(engine.genesis))
-        if len(self._shard) < len(shard):
-            logger.info("A validator scores on a sample of %d of its %d examples.", len(self._shard), len(shard))
-        self._references = References(engine, shard, self._shard, public, common_examples)
+        self._learner = learner
+        self._evaluator = learner.sample(get_sample_size(engine.genesis))
+        if self._evaluator.size < learner.size:
+            logger.info("A validator scores on a sample of %d of its %d examples.", self._evaluator.size, learner.size)
+        self._references = References(engine, learner, self._evaluator, public, common_examples)
         self.refusal = self._references.data.refusal
 
         self._early_results: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
@@ -79,13 +80,17 @@ class LocalScorer:
 
         ``score`` uses the result and does not decode the update. So this process must have encoded it.
         """
-        self._early_results[update] = self._engine.evaluate_vectors([candidate], self._shard)[0]
+        self._early_results[update] = self._judge([candidate])[0]
         if len(self._early_results) > MAX_AHEAD:
             self._early_results.popitem(last=False)
 
+    def _judge(self, models: Sequence[Model]) -> list[tuple[int, int]]:
+        """Return (loss, accuracy) of each model without its running statistics, in 1e-6 units."""
+        return [to_micros(evaluation) for evaluation in self._evaluator.judge(models)]
+
     def evaluate(self, duty: EvaluateBase) -> BaseEvaluation:
         """Return loss and metric of a certified model."""
-        evaluation, metric = self._evaluate_model(duty.model, self._engine.get_model(duty.model))
+        evaluation, metric = self._evaluate_model(duty.model, self._engine.models.get(duty.model))
 
         # There is no warning for the first model, because a metric may be undefined for an untrained model. A run has
         # already refused a metric that does not fit the data at all.
@@ -105,18 +110,17 @@ class LocalScorer:
         this cache. The metric is always computed, because the model of a round's last pass becomes the next base, and
         then needs no second evaluation.
         """
-        return self._by_model.get(digest, lambda: self._evaluate_with_metric(model))
+        return self._by_model.get(digest, lambda: self._evaluate_with_metric(self._engine.models.place(digest, model)))
 
-    def _evaluate_with_metric(self, model: Vector) -> tuple[Evaluation, float]:
+    def _evaluate_with_metric(self, model: Model) -> tuple[Evaluation, float]:
         """Return a model's evaluation and the chain's metric. The metric is NaN if there is none, or if it fails."""
-        task = self._engine.task
         metric = self._engine.genesis.metric
         if metric is not None:
             try:
-                return evaluate_with_metric(task, model, self._shard, metric.name)
+                return self._evaluator.evaluate_with_metric(model, metric.name)
             except UsageError as error:  # a shard may lack a class that the metric needs, and must still vote
                 self._metric_failure = str(error)
-        return evaluate_many(task, [model], self._shard)[0], math.nan
+        return self._evaluator.evaluate(model), math.nan
 
     def build_reference(self, duty: Assess) -> Reference:
         """Return the reference with which a pass compares the updates."""
@@ -135,17 +139,16 @@ class LocalScorer:
 
     def _ask_plugin(self, duty: Assess) -> Measurement:
         """Return the scores that a user's function gives with this validator's data (JOINT-11)."""
-        task = self._engine.task
-        shard = self._whole_shard
         settings = decode_train_settings(duty.training).at_round(duty.parent.height)
         seed = derive_seed(0, "score", duty.parent.model.hex(), duty.parent.height)
 
         def evaluate(model: Vector) -> Evaluation:
-            return evaluate_many(task, [np.array(model, np.float32)], self._shard)[0]
+            return self._evaluator.evaluate(np.array(model, np.float32))
 
-        train = build_train(task, shard, settings, seed)
+        train = build_train(self._learner, settings, seed)
+        examples = self._learner.examples
         scores = self._engine.score_by_plugin(
-            duty.scoring.params, duty.scoring.body, duty.parent, examples=shard, evaluate=evaluate, train=train
+            duty.scoring.params, duty.scoring.body, duty.parent, examples=examples, evaluate=evaluate, train=train
         )
         # A plug-in gives only scores, so both losses are 0.
         return Measurement(parent=0, model=0, scores=scores)
@@ -176,14 +179,14 @@ class LocalScorer:
                 loss_and_accuracy[update] = early_result
             else:
                 with suppress(NotFoundError):  # the update then gets no vote, and is scored again later
-                    checked_payload = self._engine.check(duty.base.model, update, duty.header, duty.recipients)
+                    checked_payload = self._engine.updates.check(duty.base.model, update, duty.header, duty.recipients)
                     if checked_payload.candidate is None:  # ROUND-8
                         votes[update] = rules.build_fault_vote(update, checked_payload.fault, elapsed_ms)
                     else:
                         candidates[update] = checked_payload.candidate
 
         if candidates:
-            results = self._engine.evaluate_vectors(list(candidates.values()), self._shard)
+            results = self._judge(list(candidates.values()))
             loss_and_accuracy.update(zip(candidates, results, strict=True))
 
         for duty in duties:
@@ -206,9 +209,9 @@ class LocalScorer:
             return base.report.loss, NO_METRIC
 
         def judge() -> tuple[int, int]:
-            model = engine.get_model(base.model)
+            model = engine.models.get(base.model)
             if has_statistics:
-                return engine.evaluate_vectors([model], self._shard)[0]
+                return self._judge([model])[0]
             return to_micros(self._evaluate_model(base.model, model)[0])
 
         loss, accuracy = self._base_results.get(base.model, judge)
@@ -219,7 +222,7 @@ class LocalScorer:
     def _vote_on_faults(self, duty: ScoreUpdate, elapsed_ms: int) -> Vote | None:
         """Vote only on whether an update has an objective fault (ROUND-8)."""
         try:
-            fault = self._engine.find_fault(duty.update, duty.header, duty.recipients)
+            fault = self._engine.updates.find_fault(duty.update, duty.header, duty.recipients)
         except NotFoundError:
             return None
 
@@ -229,7 +232,7 @@ class LocalScorer:
 
     def read_boxes(self, headers: Sequence[UpdateHeader]) -> list[bytes]:
         """Return the first chunk of each masked update (MASK-7)."""
-        return [self._engine.read_boxes(header) for header in headers]
+        return [self._engine.updates.read_boxes(header) for header in headers]
 
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         """Aggregate a closed round onto its parent block, store model and moments, and return the result (AGG)."""

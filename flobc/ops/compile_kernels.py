@@ -25,7 +25,7 @@ def compile_kernels() -> None:
     ]
     for choice in choices:
         resolution = resolve({"task": "synthetic:parameters=64", "trainers": 10, **choice})
-        genesis = prepare_chain(resolution.settings, resolution.task).genesis
+        genesis = prepare_chain(resolution.settings, resolution.workload).genesis
         warm_up_trainer(genesis)
         warm_up_validator(genesis)
 

@@ -1,11 +1,8 @@
 """Load the data of a chain's nodes. Every node divides the same data set in the same way, and keeps its own part."""
 
-import dataclasses
 import logging
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from weakref import WeakValueDictionary
 
 import numpy as np
 import numpy.typing as npt
@@ -17,9 +14,8 @@ from flobc.config.shard_assignment import ShardAssignment
 from flobc.config.value_types import FROM_DATA, NO_COMMON_EXAMPLES, NO_TRAINERS, expand_path
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.disclosure import FEWEST_PERSONS
-from flobc.learning.data.division import VALIDATION, DividingTask
+from flobc.learning.data.division import VALIDATION, has_division
 from flobc.learning.data.partitioning import (
-    BY_LABELS,
     BY_SITE,
     IID_SCHEMES,
     ShardScheme,
@@ -29,19 +25,15 @@ from flobc.learning.data.partitioning import (
     parse_scheme,
     read_labels,
 )
-from flobc.learning.data.party_files import find_nonfinite_value, read_examples
+from flobc.learning.data.party_files import read_examples
 from flobc.learning.data.task_uri import PREFIX, parse_data_name, resolve
 from flobc.learning.data.unusual_sites import advise_known_to_differ, compute_site_statistics, find_unusual_sites
-from flobc.learning.task_api.capabilities import (
-    FileReadingTask,
-    NotingTask,
-    PartitionedTask,
-    has_capability,
-    has_members,
-)
+from flobc.learning.learners.port import Learner, Learners, Workload
+from flobc.learning.learners.shards import LazyShards, Shards, get_groups
+from flobc.learning.task_api.calls import can_read_files
 from flobc.learning.task_api.common_examples import CommonExamples, build_common_examples, has_classes
 from flobc.learning.task_api.small_shards import describe_small_shards
-from flobc.learning.task_api.task import DataSource, Examples, Indices, Splits, Task, Vector
+from flobc.learning.task_api.task import DataSource, Examples, Indices, Splits, Task
 from flobc.learning.task_api.validation_budget import describe_sample, get_sample_size
 from flobc.node.seeds import derive_seed
 from flobc.preparation.resolve import TASK
@@ -50,178 +42,14 @@ from flobc.preparation.small_validators import fill_small_shards
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import is_trust_by_evidence
 
-_SHOWN_GROUPS = 20
-
 logger = logging.getLogger(__name__)
 
 
-class LazyShards(Sequence[Examples]):
-    """Training or validation data, divided into shards. To save memory, a shard is copied only when it is accessed.
-
-    Callers that use a shard at the same time get the same copy.
-
-    Args:
-        examples: All examples.
-        scheme: The scheme by which they were divided.
-        rows: For each shard, the indices of its examples.
-        groups: The group of each example, of shape (N,), or None.
-
-    Attributes:
-        groups: The names of the groups in each shard. It is empty unless the scheme divides by groups.
-        filled: The numbers of the shards that ``fill_small`` has given examples of others.
-    """
-
-    def __init__(
-        self, examples: Examples, scheme: ShardScheme, rows: list[Indices], groups: npt.NDArray[np.str_] | None
-    ) -> None:
-        self.examples = examples
-        self.scheme = scheme
-        self.rows = rows
-        self._copies: WeakValueDictionary[int, Examples] = WeakValueDictionary()
-
-        self.groups: list[list[str]] = []
-        if groups is not None and scheme.name == "groups":
-            self.groups = [np.unique(groups[shard_rows]).tolist() for shard_rows in rows]
-        self.filled: Collection[int] = ()
-
-    def fill_small(self, persons: Indices) -> None:
-        """Let the shards with too few persons borrow others. ``persons`` has the person of each example."""
-        filled_rows = fill_small_shards(self.rows, persons)
-        self.rows = [filled_rows.get(index, shard_rows) for index, shard_rows in enumerate(self.rows)]
-        self.filled = filled_rows.keys()
-
-    def __len__(self) -> int:
-        return len(self.rows)
-
-    def __iter__(self) -> Iterator[Examples]:
-        # The inherited method waits for an IndexError, which shared data never raises.
-        return (self[index] for index in range(len(self)))
-
-    def __getitem__(self, index: int) -> Examples:  # type: ignore[override]
-        if self.scheme.name == "shared":
-            return self.examples
-
-        shard = self._copies.get(index)
-        if shard is None:
-            shard = self.examples[self.rows[index]]
-            self._copies[index] = shard
-        return shard
-
-    def find_nonfinite_value(self, index: int) -> str | None:
-        """Return the place of a value in a shard that is not finite, or None. Rows are counted in the whole data."""
-        return find_nonfinite_value(self.examples, self.rows[index])
-
-
-@dataclass(frozen=True)
-class Shards:
-    """The data of each trainer and validator.
-
-    Attributes:
-        trainers: Each trainer's shard, in the order of their numbers.
-        validators: Each validator's shard, likewise.
-        test: The test set, which no node on the chain sees.
-        test_groups: The group of each test example, of shape (N,), if the data has groups.
-        splits: The whole data set, or None if the task divides its data itself.
-        common_examples: The examples that all validators know, or None.
-    """
-
-    trainers: Sequence[Examples]
-    validators: Sequence[Examples]
-    test: Examples
-    test_groups: npt.NDArray[np.str_] | None = None
-    splits: Splits | None = None
-    common_examples: CommonExamples | None = None
-
-    def count_examples(self) -> list[int] | None:
-        """Return the number of examples in each trainer's shard, or None if the task divides its data itself."""
-        return [len(rows) for rows in self.trainers.rows] if isinstance(self.trainers, LazyShards) else None
-
-    def get_training_shards(self, first: int, count: int) -> list[Examples]:
-        """Return the shards of ``count`` consecutive trainers. After the last shard, the first one is used again."""
-        return [self.trainers[index % len(self.trainers)] for index in range(first, first + count)]
-
-    def describe(self, task: Task) -> list[str]:
-        """Return sentences about the data: how the task read it, and which trainer has which groups of it."""
-        notes = list(task.notes) if has_capability(task, NotingTask) else []
-        groups = _describe_groups("trainer", self.trainers) + _describe_groups("validator", self.validators)
-        if groups:
-            notes.append(f"whole groups: {'; '.join(groups)}. {self._describe_coverage()}")
-        return notes
-
-    def _describe_coverage(self) -> str:
-        """Return a sentence that says whether the test and validation data have examples of the trainers' groups."""
-        test_groups = self.test_groups
-        if test_groups is not None and not all(
-            np.isin(names, test_groups).all() for names in get_groups(self.trainers)
-        ):
-            return "The test set lacks some of these groups"
-
-        is_iid = isinstance(self.validators, LazyShards) and self.validators.scheme.name in IID_SCHEMES
-        subject = "Validators and test have" if is_iid else "The test set has"
-        return f"{subject} a part of every group"
-
-    def measure_sites(self, task: Task, vector: Vector) -> list[float] | None:
-        """Return a model's accuracy on test data that is distributed like each trainer's shard.
-
-        With whole groups, these are the test examples of the trainer's groups. If the scheme divides by labels, the
-        accuracy of each class is weighted by the class's frequency in the shard. With all other schemes, every shard is
-        a sample of the same data, so it is the whole test set.
-
-        Args:
-            task: Evaluates the model.
-            vector: The model, of shape (D,).
-
-        Returns:
-            For each trainer, an accuracy from 0 to 1. It is NaN if the task reports none, or if the test set has none
-            of the trainer's groups. None if the task divides its data itself, or the test set has no groups or lacks
-            classes.
-        """
-        if not isinstance(self.trainers, LazyShards):
-            return None
-        if self.trainers.scheme.name == "groups":
-            return self._measure_by_group(task, vector)
-        if self.trainers.scheme.name in BY_LABELS:
-            return self._measure_by_class(task, vector)
-        return [task.evaluate(vector, self.test).accuracy] * len(self.trainers)
-
-    def _measure_by_group(self, task: Task, vector: Vector) -> list[float] | None:
-        if self.test_groups is None:
-            return None
-
-        accuracies = []
-        for names in get_groups(self.trainers):
-            rows = np.flatnonzero(np.isin(self.test_groups, names))
-            accuracies.append(task.evaluate(vector, self.test[rows]).accuracy if len(rows) else np.nan)
-        return accuracies
-
-    def _measure_by_class(self, task: Task, vector: Vector) -> list[float] | None:
-        """Return, for each trainer, the mean of the test accuracies per class, weighted by its shard's class counts.
-
-        Returns None if the labels are not classes, or if a shard has none of the test set's classes.
-        """
-        test = self.test
-        if test.labels.ndim != 1 or test.labels.dtype.kind not in "iub":  # integer, unsigned or boolean
-            return None
-
-        classes = np.unique(test.labels)
-        # How often each class occurs in each shard, of shape (trainers, classes).
-        class_counts = np.array([(shard.labels[:, None] == classes).sum(axis=0) for shard in self.trainers])
-        if not class_counts.sum(axis=1).all():
-            return None
-
-        class_accuracies = [
-            task.evaluate(vector, test[np.flatnonzero(test.labels == label)]).accuracy for label in classes
-        ]
-        return [float(np.average(class_accuracies, weights=shard_counts)) for shard_counts in class_counts]
-
-
-def get_groups(shards: Sequence[Examples]) -> list[list[str]]:
-    """Return the names of the groups in each shard, or nothing if the data is not divided by groups."""
-    return shards.groups if isinstance(shards, LazyShards) else []
-
-
-def warn_of_small_shards(shards: Shards, genesis: Genesis) -> None:
+def warn_of_small_shards(shards: Shards | None, genesis: Genesis) -> None:
     """Warn if the model has BatchNorm, and a trainer or a validator has too few examples for it."""
+    if shards is None:
+        return
+
     sizes = {}
     for purpose, node_shards in (("training", shards.trainers), ("validation", shards.validators)):
         if isinstance(node_shards, LazyShards):
@@ -232,43 +60,25 @@ def warn_of_small_shards(shards: Shards, genesis: Genesis) -> None:
         logger.warning("%s", warning)
 
 
-def describe_own_small_shards(task: Task, genesis: Genesis, shards: Mapping[str, Examples]) -> str | None:
-    """Return a warning if one of a node's own ``shards``, given by name, is too small for BatchNorm, or else None."""
-    if has_capability(task, PartitionedTask):  # its one example stands for a whole partition
-        return None
-    sizes = {name: len(shard) for name, shard in shards.items()}
+def describe_own_small_shards(genesis: Genesis, learners: Mapping[str, Learner]) -> str | None:
+    """Return a warning if a node's own data, given by name, is too small for BatchNorm, or else None."""
+    sizes = {name: len(learner.rows) for name, learner in learners.items() if learner.rows is not None}
     return describe_small_shards((tensor.kind for tensor in genesis.model.tensors), sizes)
 
 
-def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards, genesis: Genesis) -> list[str]:
+def list_data_notes(settings: ResolvedSettings, learners: Learners, genesis: Genesis) -> list[str]:
     """Return the sentences about the data that a command prints before it starts a chain.
 
     Args:
         settings: The chain's settings, which say whether the nodes are sites and how updates are scored.
-        task: The chain's task, which may have notes on how it read the data.
-        shards: The nodes' data, which ``Shards.describe`` describes.
+        learners: The nodes' learners, whose workload may have notes on how it read the data.
         genesis: The chain's genesis, which gives the size of the validators' sample.
     """
-    notes = shards.describe(task)
-    sample_size = get_sample_size(genesis)
-    if (
-        sample_size
-        and isinstance(shards.validators, LazyShards)
-        and max(map(len, shards.validators.rows)) > sample_size
-    ):
-        notes.append(describe_sample(sample_size))
-
-    if isinstance(shards.validators, LazyShards) and (filled := shards.validators.filled):
-        notes.append(
-            f"validators with fewer than {FEWEST_PERSONS} persons, which also score on those of others, because blocks "
-            f"publish their losses: {', '.join(map(str, filled))}"
-        )
-
-    if shards.common_examples is not None:
-        notes.append(f"common examples, which every validator gets: {shards.common_examples.describe()}")
+    shards = learners.shards
+    notes = [*learners.test.workload.list_notes(), *(() if shards is None else _list_shard_notes(shards, genesis))]
     if genesis.params.scoring.mode == "joint":
         has_common = bool(genesis.common_examples)
-        is_iid = isinstance(shards.validators, LazyShards) and settings.validator_partition in IID_SCHEMES
+        is_iid = shards is not None and settings.validator_partition in IID_SCHEMES
         notes.append(
             describe_liar_tolerance(
                 genesis.params, len(genesis.validators), has_common_examples=has_common, is_iid=is_iid
@@ -279,7 +89,7 @@ def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards, gene
         notes.append(f"known to differ, so low scores cost no trust: {settings.known_to_differ}")
     if settings.leave_out != NO_TRAINERS:
         notes.append(f"left out, so the model is only tested there: {settings.leave_out}")
-    if settings.validator_partition in (BY_SITE, "groups"):
+    if shards is not None and settings.validator_partition in (BY_SITE, "groups"):
         note = describe_site_scores(settings.params, settings.validators)
         if note:
             notes.append(note)
@@ -290,6 +100,23 @@ def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards, gene
     is_linear = kind == PREFIX and parse_data_name(options).model == "linear"
     if is_linear and settings.preset != "exact" and not settings.params.privacy.noise:
         notes.append("for the coefficients of a fit on the pooled data, use --preset exact (`flobc docs data`)")
+    return notes
+
+
+def _list_shard_notes(shards: Shards, genesis: Genesis) -> list[str]:
+    notes = shards.describe()
+    assert isinstance(shards.validators, LazyShards)
+
+    sample_size = get_sample_size(genesis)
+    if sample_size and max(map(len, shards.validators.rows)) > sample_size:
+        notes.append(describe_sample(sample_size))
+    if filled := shards.validators.filled:
+        notes.append(
+            f"validators with fewer than {FEWEST_PERSONS} persons, which also score on those of others, because blocks "
+            f"publish their losses: {', '.join(map(str, filled))}"
+        )
+    if shards.common_examples is not None:
+        notes.append(f"common examples, which every validator gets: {shards.common_examples.describe()}")
     return notes
 
 
@@ -309,10 +136,15 @@ def _advise_on_sites(settings: ResolvedSettings, shards: Shards) -> str | None:
     return advise_known_to_differ(clauses, named_sites)
 
 
-def _describe_groups(role: str, shards: Sequence[Examples]) -> list[str]:
-    groups = get_groups(shards)
-    descriptions = [f"{role} {index} {', '.join(names)}" for index, names in enumerate(groups[:_SHOWN_GROUPS])]
-    return [*descriptions, "..."] if len(groups) > _SHOWN_GROUPS else descriptions
+def require_rows(workload: Workload, purpose: str) -> Task:
+    """Return the task whose examples FLoBC divides.
+
+    Raises:
+        UsageError: If the workload divides its data itself. ``purpose`` names what is then impossible.
+    """
+    if workload.row_task is None:
+        raise UsageError(f"{workload.name} divides its data itself, so FLoBC has no examples for {purpose}.")
+    return workload.row_task
 
 
 def build_training_shards(task: Task, assignment: ShardAssignment) -> Shards:
@@ -321,72 +153,18 @@ def build_training_shards(task: Task, assignment: ShardAssignment) -> Shards:
     Raises:
         UsageError: If the data is missing, or does not fit the partition.
     """
-    if has_capability(task, PartitionedTask):
-        splits = _load_partitions(task, assignment)
-        return Shards([_get_partition(splits.train, index) for index in range(len(splits.train))], (), splits.test)
-
     splits = _load_splits(task, assignment.data_directory, assignment.seed)
-    trainers = _deal_training(splits, assignment.shards, assignment.partition, assignment.seed)
-    return Shards(trainers, (), splits.test, splits.test_groups, splits)
+    return Shards(task, splits, _deal_training(splits, assignment.shards, assignment.partition, assignment.seed))
 
 
-def load_training_shards(task: Task, assignment: ShardAssignment, count: int) -> list[Examples]:
-    """Return the shards of the trainers in one process.
-
-    Args:
-        task: Loads the data set.
-        assignment: How to divide it, and the shard of the first trainer.
-        count: The number of trainers. After the last shard, the first one is used again.
-    """
-    return build_training_shards(task, assignment).get_training_shards(assignment.index, count)
-
-
-def find_nonfinite_training_value(task: Task, assignment: ShardAssignment, ahead: int) -> str | None:
-    """Return the place of a value in a trainer's data that is not finite, or None if all values are finite.
-
-    Args:
-        task: Loads the data again for this check.
-        assignment: How to divide it, and the shard of the first trainer in this process.
-        ahead: How many shards after that one the trainer's shard comes.
-    """
-    if has_capability(task, PartitionedTask):
-        return None  # only the task can read its data
-
-    shards = build_training_shards(task, assignment).trainers
-    assert isinstance(shards, LazyShards)
-    place = shards.find_nonfinite_value((assignment.index + ahead) % assignment.shards)
-    return None if place is None else f"the training data's {place}"
-
-
-def find_nonfinite_validation_value(task: Task, assignment: ShardAssignment, trainers: int) -> str | None:
-    """Return the place of a value in a validator's shard that is not finite, or None if all values are finite.
-
-    This loads the data again, and takes the arguments of ``load_validation_shard``.
-    """
-    place = find_nonfinite_value(load_validation_shard(task, assignment, trainers))
-    return None if place is None else f"its shard's {place}"
-
-
-def load_validation_shard(task: Task, assignment: ShardAssignment, trainers: int) -> Examples:
-    """Return a validator's shard. The validator also gets this shard in a run in one process.
-
-    Args:
-        task: The task that loads the data set.
-        assignment: The division of the data among the validators, and the index of this validator's shard.
-        trainers: The number of trainers in the genesis. A task that divides its data itself makes this many parts.
-    """
-    if has_capability(task, PartitionedTask):
-        partitions = dataclasses.replace(assignment, shards=max(trainers, 1))
-        if assignment.validator_partition == "shared":  # the data is one party's own, so it is a single partition
-            partitions = dataclasses.replace(assignment, shards=1, validator_partition="iid")
-        return _get_partition(_load_partitions(task, partitions).validation, assignment.index)
-
+def build_validation_shards(task: Task, assignment: ShardAssignment) -> Shards:
+    """Load the data set and divide its validation data, likewise. The result has no trainers."""
     splits = _load_splits(task, assignment.data_directory, assignment.seed)
-    shards = _deal_validation(
+    validators = _deal_validation(
         splits, assignment.shards, assignment.partition, assignment.validator_partition, assignment.seed
     )
-    _protect_validated(shards, task, splits)
-    return shards[assignment.index]
+    _protect_validated(validators, task, splits)
+    return Shards(task, splits, validators=validators)
 
 
 def build_shards(settings: ResolvedSettings, task: Task) -> Shards:
@@ -395,22 +173,6 @@ def build_shards(settings: ResolvedSettings, task: Task) -> Shards:
     Raises:
         UsageError: If the data is missing, is too small for this number of nodes, or does not fit a scheme.
     """
-    if has_capability(task, PartitionedTask):
-        assignment = ShardAssignment(
-            index=0,
-            shards=settings.trainers,
-            partition=settings.partition,
-            seed=settings.seed,
-            data_directory=settings.data_directory,
-            validator_partition=settings.validator_partition,
-        )
-        splits = _load_partitions(task, assignment)
-        return Shards(
-            [_get_partition(splits.train, index) for index in range(settings.trainers)],
-            [_get_partition(splits.validation, index) for index in range(settings.validators)],
-            splits.test,
-        )
-
     splits = _load_splits(task, settings.data_directory, settings.seed)
     left_out = list_left_out(settings, splits)
     used = _leave_out(splits, left_out)
@@ -420,18 +182,18 @@ def build_shards(settings: ResolvedSettings, task: Task) -> Shards:
     )
     _protect_validated(validators, task, splits, left_out)
     common_examples = find_common_examples(settings, task, used)
-    return Shards(trainers, validators, splits.test, splits.test_groups, splits, common_examples)
+    return Shards(task, splits, trainers, validators, common_examples)
 
 
 def _protect_validated(validators: LazyShards, task: Task, splits: Splits, left_out: Sequence[str] = ()) -> None:
     """Fill the validators' shards of a no-code task, so that no block states the loss of a few persons."""
-    if not has_members(task, DividingTask):
+    if not has_division(task):
         return
     persons_by_part = task.get_division().persons
     persons = persons_by_part[VALIDATION] if persons_by_part else np.arange(len(splits.validation))
     if left_out and splits.validation_groups is not None:
         persons = persons[~np.isin(splits.validation_groups, left_out)]
-    validators.fill_small(persons)
+    validators.fill(fill_small_shards(validators.rows, persons))
 
 
 def list_left_out(settings: ResolvedSettings, splits: Splits) -> list[str]:
@@ -466,7 +228,7 @@ def _leave_out(splits: Splits, sites: Sequence[str]) -> Splits:
 
 
 def find_common_examples(
-    settings: ResolvedSettings, task: Task, splits: Splits | None = None, *, override: str | None = None
+    settings: ResolvedSettings, task: Task | None, splits: Splits | None = None, *, override: str | None = None
 ) -> CommonExamples | None:
     """Return the common examples that ``--common-examples`` names (JOINT-3).
 
@@ -475,7 +237,7 @@ def find_common_examples(
 
     Args:
         settings: The settings of a new chain.
-        task: The task, which reads the examples.
+        task: The task, which reads the examples, or None for a workload that divides its data itself.
         splits: Its data, if that is loaded.
         override: A value of ``--common-examples`` that the user gave outside the settings, as for a study.
 
@@ -488,7 +250,7 @@ def find_common_examples(
     is_suggested = is_set_by_task and override is None
 
     origin = override or settings.common_examples
-    if origin == NO_COMMON_EXAMPLES or settings.params.scoring.mode != "joint":
+    if task is None or origin == NO_COMMON_EXAMPLES or settings.params.scoring.mode != "joint":
         return None
 
     try:
@@ -525,19 +287,7 @@ def _load_pool(origin: str, settings: ResolvedSettings, task: Task, splits: Spli
     path = expand_path(origin)
     if not path.exists():
         path = resolve(origin, settings.data_directory)
-    return task.read_examples(source, path) if has_capability(task, FileReadingTask) else read_examples(path)
-
-
-def _load_partitions(task: PartitionedTask, assignment: ShardAssignment) -> Splits:
-    for partition in (assignment.partition, assignment.validator_partition):
-        if partition != "iid":
-            raise UsageError(f"This task divides its data itself, so it takes no partition {partition}; leave it out.")
-    return task.load_partitions(find_source(assignment.data_directory, assignment.seed), assignment.shards)
-
-
-def _get_partition(examples: Examples, index: int) -> Examples:
-    index %= len(examples)
-    return examples[index : index + 1]
+    return task.read_examples(source, path) if can_read_files(task) else read_examples(path)
 
 
 def _load_splits(task: Task, directory: Path | None, seed: int) -> Splits:

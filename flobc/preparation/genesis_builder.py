@@ -17,14 +17,8 @@ from flobc.config.value_types import NO_SIZES, NO_TRAINERS, SHARD_SIZES
 from flobc.errors import UsageError
 from flobc.learning.data.task_uri import ENCODING
 from flobc.learning.data.task_uri import resolve as resolve_path
-from flobc.learning.privacy.dp_sgd import require_gradients
-from flobc.learning.task_api.calls import get_chain_metric
-from flobc.learning.task_api.capabilities import (
-    DataDependentTask,
-    ProcessTask,
-    RehearsingTask,
-    has_capability,
-)
+from flobc.learning.learners.port import Workload
+from flobc.learning.learners.shards import Shards, get_groups
 from flobc.learning.task_api.common_examples import CommonExamples
 from flobc.learning.task_api.computed_tensors import pack_computed
 from flobc.learning.task_api.model_constants import (
@@ -36,7 +30,7 @@ from flobc.learning.task_api.model_constants import (
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_files import FILE_PREFIX, describe_other_file
 from flobc.learning.task_api.model_spec import build_layout, build_model_spec, find_difference
-from flobc.learning.task_api.task import DataSource, Examples, Task, Vector
+from flobc.learning.task_api.task import DataSource, Examples, Vector
 from flobc.learning.task_api.tolerance import are_close
 from flobc.learning.task_api.train_settings import (
     OWN_OPTIMIZER,
@@ -44,18 +38,14 @@ from flobc.learning.task_api.train_settings import (
     decode_train_settings,
     encode_train_settings,
 )
-from flobc.learning.tasks.registry import get_task
+from flobc.learning.tasks.registry import get_workload
 from flobc.learning.user_code.task_code import compute_code_digest, find_task_code
+from flobc.learning.user_code.task_names import is_script
 from flobc.node.seeds import derive_seed
 from flobc.numerics.flat_vectors import check_model
 from flobc.ports.stores import MAX_MODEL_BYTES
-from flobc.preparation.data_shards import Shards, build_shards, find_common_examples, find_source, get_groups
-from flobc.preparation.earlier_model import (
-    EarlierChain,
-    fit_earlier_model,
-    read_earlier_model,
-    read_file_head,
-)
+from flobc.preparation.data_shards import build_shards, find_common_examples, find_source, require_rows
+from flobc.preparation.earlier_model import EarlierChain, fit_earlier_model, read_earlier_model, read_file_head
 from flobc.preparation.member_names import NO_NAMES, GivenNames, name_members
 from flobc.preparation.presets import WARNINGS
 from flobc.preparation.resolve import CHUNK_SIZE, describe_params, fit_to_model
@@ -73,10 +63,7 @@ from flobc.protocol.genesis import (
 )
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams, set_known_to_differ, set_sizes
-from flobc.protocol.update_protection import (
-    get_protection,
-    validate_protection,
-)
+from flobc.protocol.update_protection import get_protection, validate_protection
 from flobc.protocol.versions import PROTOCOL_VERSION
 
 FEWEST_HIDING = 3
@@ -92,7 +79,7 @@ class PreparedChain:
     """The data from which a run in one process creates its nodes.
 
     Attributes:
-        task: The task that all nodes share.
+        workload: What all nodes learn.
         settings: The settings, with the codec, chunk size and learning rate that suit the model.
         genesis: Block 0 of the chain.
         initial_model: The model that the genesis names, of shape (D,).
@@ -103,7 +90,7 @@ class PreparedChain:
         secret_key_seed: The secret from which the keys follow, or None if they follow from the seed or were given.
     """
 
-    task: Task
+    workload: Workload
     settings: ResolvedSettings
     genesis: Genesis
     initial_model: Vector
@@ -139,7 +126,7 @@ def derive_identities(
 
 def prepare_chain(
     settings: ResolvedSettings,
-    task: Task,
+    workload: Workload,
     keys: tuple[tuple[Identity, ...], tuple[Identity, ...]] | None = None,
     shards: Shards | None = None,
     given_names: GivenNames = NO_NAMES,
@@ -150,7 +137,7 @@ def prepare_chain(
 
     Args:
         settings: The result of ``resolve``.
-        task: The task, which describes the model and computes its initial weights.
+        workload: The task, which describes the model and computes its initial weights.
         keys: The trainers' and the validators' keys. By default, they are derived from the seed.
         shards: The nodes' data. It saves loading the data again, and names the trainers after their sites.
         given_names: The user's names for the nodes, which replace all others.
@@ -161,18 +148,18 @@ def prepare_chain(
     """
     trainers, validators = keys or derive_identities(settings)
     names = name_members(trainers, validators, shards, given_names)
-    agreements = find_agreements(settings, task, trainers, shards)
+    agreements = find_agreements(settings, workload, trainers, shards)
 
     trainer_keys = [trainer.public_key for trainer in trainers]
     validator_keys = [validator.public_key for validator in validators]
-    common = find_common_examples(settings, task) if shards is None else shards.common_examples
+    common = find_common_examples(settings, workload.row_task) if shards is None else shards.common_examples
     genesis, initial_model = build_genesis(
-        settings, task, trainer_keys, validator_keys, agreements, names, common, require_room=require_room
+        settings, workload, trainer_keys, validator_keys, agreements, names, common, require_room=require_room
     )
     warn_of_single_step(settings.training, settings.params)
 
-    fitted_settings = fit_to_model(settings, task, genesis.model)
-    return PreparedChain(task, fitted_settings, genesis, initial_model, trainers, validators, names, common)
+    fitted_settings = fit_to_model(settings, workload, genesis.model)
+    return PreparedChain(workload, fitted_settings, genesis, initial_model, trainers, validators, names, common)
 
 
 def warn_of_single_step(training: TrainSettings, params: ChainParams) -> None:
@@ -186,13 +173,13 @@ def warn_of_single_step(training: TrainSettings, params: ChainParams) -> None:
 
 
 def find_agreements(
-    settings: ResolvedSettings, task: Task, trainers: Sequence[Identity], shards: Shards | None = None
+    settings: ResolvedSettings, workload: Workload, trainers: Sequence[Identity], shards: Shards | None = None
 ) -> Agreements:
     """Return what the settings say about single trainers, by their keys instead of their numbers or sites.
 
     Args:
         settings: The settings with ``sizes`` and ``known_to_differ``.
-        task: The task that loads the data, if the data is needed and ``shards`` is None.
+        workload: The task that loads the data, if the data is needed and ``shards`` is None.
         trainers: The trainers, in the order of their numbers.
         shards: The nodes' data, if it is loaded.
 
@@ -205,7 +192,7 @@ def find_agreements(
     # Only the data knows the shards' true sizes and the sites' names.
     trainer_shards: Sequence[Examples] = ()
     if settings.sizes == SHARD_SIZES or (differing_names and settings.partition == "groups"):
-        trainer_shards = (shards or build_shards(settings, task)).trainers
+        trainer_shards = (shards or build_shards(settings, require_rows(workload, "--sizes"))).trainers
 
     groups = get_groups(trainer_shards)
     if groups:
@@ -231,7 +218,7 @@ def _find_trainers(known_to_differ: str, groups: Sequence[Sequence[str]]) -> lis
 
 def build_genesis(
     settings: ResolvedSettings,
-    task: Task,
+    workload: Workload,
     trainers: Iterable[bytes],
     validators: Iterable[bytes],
     agreements: Agreements | None = None,
@@ -244,7 +231,7 @@ def build_genesis(
 
     Args:
         settings: The result of ``resolve``. They are fitted to the model here.
-        task: The task, which describes the model and computes its initial weights. It may load data for this.
+        workload: The task, which describes the model and computes its initial weights. It may load data for this.
         trainers: The public keys of the founding trainers, in any order.
         validators: The public keys of the validators, in any order.
         agreements: The trainers' agreed sizes, and which are known to differ.
@@ -259,13 +246,13 @@ def build_genesis(
     Raises:
         UsageError: If the settings do not fit the model, or the model is too large.
     """
-    if has_capability(task, DataDependentTask):
-        task.describe_with(find_source(settings.data_directory, settings.seed))
-    _validate_size(task)
+    source = find_source(settings.data_directory, settings.seed)
+    workload.describe_with(source)
+    _validate_size(workload)
     if settings.params.privacy.noise:
-        require_gradients(task)
-    spec = build_model_spec(task.model_info(), CHUNK_SIZE)
-    settings = fit_to_model(settings, task, spec)
+        workload.require_gradients()
+    spec = build_model_spec(workload.model_info(), CHUNK_SIZE)
+    settings = fit_to_model(settings, workload, spec)
     if require_room is not None:
         require_room(spec, settings.params)
 
@@ -280,15 +267,15 @@ def build_genesis(
 
     spec = dataclasses.replace(spec, chunk_size=settings.chunk_size)
     # A task that is a script must be asked for its metric while its process runs. The two later calls may stop it.
-    metric = get_chain_metric(task)
-    rehearse_export(task, settings.task, spec, find_source(settings.data_directory, settings.seed))
-    computed = pack_computed(task.model_info())
-    initial_model, earlier_head = _choose_first_model(settings, task, spec)
+    metric = workload.get_chain_metric()
+    rehearse_export(workload, settings.task, spec, source)
+    computed = pack_computed(workload.model_info())
+    initial_model, earlier_head = _choose_first_model(settings, workload, spec)
     salt = _choose_salt(settings, validator_keys)
 
     genesis = Genesis(
         version=PROTOCOL_VERSION,
-        name=task.name,
+        name=workload.name,
         task=settings.task,
         training=encode_train_settings(settings.training),
         salt=salt if earlier_head is None else compute_start_salt(salt, earlier_head),
@@ -305,11 +292,11 @@ def build_genesis(
     )
     validate_metric(genesis.metric)
 
-    _warn_of_risks(genesis, task, settings.preset)
+    _warn_of_risks(genesis, workload, settings.preset)
     return genesis, initial_model
 
 
-def _choose_first_model(settings: ResolvedSettings, task: Task, spec: ModelSpec) -> tuple[Vector, bytes | None]:
+def _choose_first_model(settings: ResolvedSettings, workload: Workload, spec: ModelSpec) -> tuple[Vector, bytes | None]:
     """Return a new chain's first model, and the head of the earlier chain if it starts from one."""
     if settings.start_from is not None:
         earlier = read_earlier_model(settings.start_from)
@@ -319,7 +306,7 @@ def _choose_first_model(settings: ResolvedSettings, task: Task, spec: ModelSpec)
         return vector, earlier.head
 
     # A no-code task loads an export itself, because every party needs that export's encoding.
-    vector = compute_first_model(task, spec, settings.seed)
+    vector = compute_first_model(workload, spec, settings.seed)
     export = find_task_export(settings.task)
     if not export:
         return vector, None
@@ -352,30 +339,31 @@ def _warn_of_start(chain: EarlierChain, settings: ResolvedSettings) -> None:
     )
 
 
-def _warn_of_risks(genesis: Genesis, task: Task, preset: str) -> None:
+def _warn_of_risks(genesis: Genesis, workload: Workload, preset: str) -> None:
     """Warn if a new chain would reveal updates or training data, or if its preset lacks a defence."""
     _warn_of_small_samples(genesis.params, len(genesis.trainers))
     if not genesis.params.privacy.noise:
-        _warn_of_embeddings(task)
+        _warn_of_embeddings(workload, genesis)
     if preset in WARNINGS:
         logger.warning("%s", WARNINGS[preset])
 
 
-def _validate_size(task: Task) -> None:
-    num_weights = task.model_info().size
+def _validate_size(workload: Workload) -> None:
+    num_weights = workload.model_info().size
     max_weights = MAX_MODEL_BYTES // 4  # a weight in float32 takes 4 bytes
     if num_weights > max_weights:
         raise UsageError(
-            f"{task.name} trains {num_weights:,} weights, but the limit is {max_weights:,} ({MAX_MODEL_BYTES >> 30} "
-            "GiB in float32); freeze some of them, or train an adapter such as LoRA (`flobc docs sizing`)."
+            f"{workload.name} trains {num_weights:,} weights, but the limit is {max_weights:,} "
+            f"({MAX_MODEL_BYTES >> 30} GiB in float32); freeze some of them, or train an adapter such as LoRA "
+            "(`flobc docs sizing`)."
         )
 
 
-def rehearse_export(task: Task, name: str, model: ModelSpec, source: DataSource) -> None:
+def rehearse_export(workload: Workload, name: str, model: ModelSpec, source: DataSource) -> None:
     """Let a task try its export, if it can, so that it does not fail only after the training.
 
     Args:
-        task: The task of a new chain.
+        workload: The task of a new chain.
         name: The name by which a user's task can be imported again.
         model: The chain's description of the model.
         source: The data with which such a copy describes its model.
@@ -383,26 +371,23 @@ def rehearse_export(task: Task, name: str, model: ModelSpec, source: DataSource)
     Raises:
         UsageError: If the export would fail.
     """
-    if has_capability(task, RehearsingTask):
-        import_again = partial(_import_task, name, source) if find_task_code(name) else None
-        task.rehearse_export(model, import_again)
+    workload.rehearse_export(model, partial(_import_task, name, source) if find_task_code(name) else None)
 
 
-def _import_task(name: str, source: DataSource) -> Task:
-    task = get_task(name)
-    if has_capability(task, DataDependentTask):
-        task.describe_with(source)
-    return task
+def _import_task(name: str, source: DataSource) -> object:
+    workload = get_workload(name)
+    workload.describe_with(source)
+    return workload.exporter
 
 
-def _warn_of_embeddings(task: Task) -> None:
+def _warn_of_embeddings(workload: Workload, genesis: Genesis) -> None:
     """Warn if the task trains embeddings, because their changes show which words or ids are in the training data."""
-    names = task.model_info().embeddings
+    names = workload.model_info().embeddings
     if not names:
         return
 
     advice = "(--tune lora, or requires_grad_(False) in a task), or use --dp-epsilon"
-    if has_capability(task, ProcessTask):
+    if is_script(genesis.task):
         advice = "with requires_grad_(False)"
     logger.warning(
         "The public models reveal which words or ids occur in the training data, because embeddings are trained "
@@ -444,15 +429,15 @@ def state_budget(genesis: Genesis, epsilon: float) -> Genesis:
     return dataclasses.replace(genesis, training=training)
 
 
-def compute_first_model(task: Task, spec: ModelSpec, seed: int) -> Vector:
+def compute_first_model(workload: Workload, spec: ModelSpec, seed: int) -> Vector:
     """Return the first model of a chain, of shape (D,).
 
     Args:
-        task: Draws the initial weights.
+        workload: Draws the initial weights.
         spec: The chain's description of the model, against which they are checked.
         seed: The chain's seed.
     """
-    return check_model(task.initial_vector(derive_seed(seed, "model")), build_layout(spec))
+    return check_model(workload.initial_vector(derive_seed(seed, "model")), build_layout(spec))
 
 
 def is_same_first_model(received: Vector, built: Vector, spec: ModelSpec) -> bool:
@@ -463,7 +448,7 @@ def is_same_first_model(received: Vector, built: Vector, spec: ModelSpec) -> boo
     )
 
 
-def list_first_vectors(task: Task, genesis: Genesis, initial_model: Vector) -> dict[bytes, Vector]:
+def list_first_vectors(workload: Workload, genesis: Genesis, initial_model: Vector) -> dict[bytes, Vector]:
     """Return the vectors that a genesis names and that this machine can supply, by their digests.
 
     These are the first model, and the packed computed tensors if the task computes exactly the chain's bytes.
@@ -472,28 +457,27 @@ def list_first_vectors(task: Task, genesis: Genesis, initial_model: Vector) -> d
     if not genesis.computed_tensors:
         return vectors
 
-    computed = pack_computed(task.model_info())
+    computed = pack_computed(workload.model_info())
     if computed is not None and compute_model_digest(computed, genesis.model.chunk_size) == genesis.computed_tensors:
         vectors[genesis.computed_tensors] = computed
     return vectors
 
 
-def validate_same_model(task: Task, genesis: Genesis) -> None:
+def validate_same_model(workload: Workload, genesis: Genesis) -> None:
     """Check that a task's model is the same as the chain's, including frozen tensors (CHAIN-19).
 
     Raises:
         UsageError: If it is not. The message names the first different constant or tensor.
     """
-    info = task.model_info()
+    info = workload.model_info()
     chain_constants = list_model_constants(genesis.model)
-    is_script = has_capability(task, ProcessTask)
     disagreement = describe_disagreement(
-        f"Here, {task.name}", dict(info.constants), chain_constants, is_script=is_script
+        f"Here, {workload.name}", dict(info.constants), chain_constants, is_script=is_script(genesis.task)
     )
     if disagreement:
         raise UsageError(disagreement)
 
-    for warning in list_mismatch_warnings(task.name, dict(info.constants), chain_constants):
+    for warning in list_mismatch_warnings(workload.name, dict(info.constants), chain_constants):
         logger.warning("%s", warning)
     if note := describe_uncompared(dict(info.constants), chain_constants):
         logger.info("%s", note)
@@ -506,8 +490,10 @@ def validate_same_model(task: Task, genesis: Genesis) -> None:
     if local_tensor and chain_tensor and chain_tensor.name.startswith(FILE_PREFIX):
         raise UsageError(describe_other_file(chain_tensor.name.removeprefix(FILE_PREFIX)))
     if local_tensor and chain_tensor and local_tensor.name == chain_tensor.name:
-        raise UsageError(_describe_difference(task.name, local_tensor, chain_tensor))
-    raise UsageError(f"The model of {task.name} has other tensors than the model on the chain; use the chain's model.")
+        raise UsageError(_describe_difference(workload.name, local_tensor, chain_tensor))
+    raise UsageError(
+        f"The model of {workload.name} has other tensors than the model on the chain; use the chain's model."
+    )
 
 
 def _describe_difference(task: str, local: TensorSpec, on_chain: TensorSpec) -> str:

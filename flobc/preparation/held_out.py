@@ -25,9 +25,9 @@ from flobc.chain.run_directory import PARTS, is_run_directory, load_genesis
 from flobc.config.directories import get_state_home
 from flobc.errors import UsageError
 from flobc.host.documents import read_document
-from flobc.learning.data.division import DividingTask, KnownParts, merge_parts
+from flobc.learning.data.division import DividingTask, KnownParts, has_division, merge_parts
 from flobc.learning.data.task_uri import parse_data_name, resolve
-from flobc.learning.task_api.capabilities import has_members, has_public_data
+from flobc.learning.task_api.calls import has_public_data
 from flobc.learning.task_api.split_overlap import compute_part_digest, find_untrained
 from flobc.learning.task_api.task import Indices, Splits, Task
 from flobc.protocol.genesis import get_chain_id
@@ -81,7 +81,7 @@ def hold_out(root: Path | None, task: Task, splits: Splits, *, has_changed: bool
         return HeldOut(splits)
 
     record = load_record(root) or PartsRecord()
-    if has_members(task, DividingTask):
+    if has_division(task):
         record = _follow_parts(record, task, has_changed=has_changed)
         # The loader keeps persons apart, except in the images and arrays of a chain that divides rows.
         division = task.get_division()
@@ -165,14 +165,14 @@ def load_record(root: Path | None) -> PartsRecord | None:
     return load_json(root / PARTS, read, "restore it from a copy") if root and is_run_directory(root) else None
 
 
-def inherit_parts(task: Task, directory: Path | None) -> None:
+def inherit_parts(task: Task | None, directory: Path | None) -> None:
     """Let a no-code task that starts from an exported model keep the parts with which this user has trained that.
 
     Args:
         task: A task that has not loaded its data yet.
         directory: The data directory, in which the task finds the model.
     """
-    if not has_members(task, DividingTask) or task.get_division().known_parts:
+    if task is None or not has_division(task) or task.get_division().known_parts:
         return
     if export := parse_data_name(task.name.partition(":")[2]).start_from:
         task.keep_division(replace(task.get_division(), known_parts=find_export_parts(resolve(export, directory))))

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from flobc.config.process_names import name_by_number
 from flobc.errors import UsageError
-from flobc.preparation.data_shards import Shards, get_groups
+from flobc.learning.learners.shards import Shards, get_groups
 from flobc.protocol.identity import Identity
 from flobc.protocol.names import is_valid_name, validate_name
 
@@ -55,7 +55,9 @@ def name_members(
     return dict(zip(keys, [*trainer_names, *validator_names], strict=True))
 
 
-def order_by_site(trainers: Sequence[Identity], shards: Shards, names: Mapping[bytes, str]) -> tuple[Identity, ...]:
+def order_by_site(
+    trainers: Sequence[Identity], shards: Shards | None, names: Mapping[bytes, str]
+) -> tuple[Identity, ...]:
     """Return the trainers of a resumed run in the order in which each gets the site that it is named after.
 
     Sites are dealt by size, so new rows can change their order. If the data has other sites now, the order stays.

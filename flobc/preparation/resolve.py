@@ -39,16 +39,7 @@ from flobc.config.value_types import NO_SIZES, NO_TRAINERS, SHARD_SIZES
 from flobc.errors import DataError, MissingExtraError, ParameterError, UsageError
 from flobc.learning.data.partitioning import BY_SITE, parse_scheme
 from flobc.learning.data.task_uri import validate_paths
-from flobc.learning.task_api.calls import describe_lost_capabilities
-from flobc.learning.task_api.capabilities import (
-    LoopDeclaringTask,
-    PartitionedTask,
-    SuggestingTask,
-    Suggestions,
-    has_capability,
-    validate_capabilities,
-)
-from flobc.learning.task_api.task import Task
+from flobc.learning.learners.port import Workload
 from flobc.learning.task_api.train_settings import (
     OWN_OPTIMIZER,
     TrainSettings,
@@ -56,7 +47,7 @@ from flobc.learning.task_api.train_settings import (
     encode_train_settings,
 )
 from flobc.learning.task_api.unread_settings import list_model_settings
-from flobc.learning.tasks import get_task
+from flobc.learning.tasks.registry import get_workload
 from flobc.learning.user_code.plugins import pin_rule
 from flobc.learning.user_code.task_code import validate_same_code, warn_of_other_versions
 from flobc.preparation import privacy_defaults
@@ -67,19 +58,12 @@ from flobc.preparation.stored_encoding import restore_encoding
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import ModelSpec
-from flobc.protocol.params import (
-    AUTO,
-    MAX_AGREED_SIZES,
-    MIN_MASKED_UPDATES,
-    ChainParams,
-    get_sizes,
-)
+from flobc.protocol.params import AUTO, MAX_AGREED_SIZES, MIN_MASKED_UPDATES, ChainParams, get_sizes
 from flobc.protocol.plugin_rules import parse_pinned
 from flobc.protocol.quorum import get_fault_tolerance
 from flobc.protocol.update_protection import validate_protection
 from flobc.text.did_you_mean import suggest
 from flobc.text.formatting import show_count
-from flobc.text.warning_once import warn_once
 
 DEFAULT = "default"
 TASK = "the task"
@@ -99,12 +83,12 @@ class Resolution(NamedTuple):
     """The result of ``resolve``: the settings, and the task that they are for."""
 
     settings: ResolvedSettings
-    task: Task
+    workload: Workload
 
 
 def resolve(
     given: Given,
-    task: Task | None = None,
+    workload: Workload | None = None,
     directory: Path | None = None,
     purpose: Purpose = "run",
     in_force: Configuration | None = None,
@@ -113,7 +97,7 @@ def resolve(
 
     Args:
         given: The values that the user gave, by parameter.
-        task: The task, if the caller has it as an object. Otherwise the parameter ``task`` names it.
+        workload: The task, if the caller has it as an object. Otherwise the parameter ``task`` names it.
         directory: If it holds a chain, the request continues this chain.
         purpose: What the settings are for. Some parameters serve only one purpose.
         in_force: The stored chain's validators and params, if a plan may have replaced those of its genesis.
@@ -128,8 +112,8 @@ def resolve(
         (True, 'follows from --dp-epsilon')
     """
     user_values = _read_request(given, purpose)
-    if task is not None:
-        user_values["task"] = task.name
+    if workload is not None:
+        user_values["task"] = workload.name
     if purpose in WITH_SERVICES:
         validate_paths(user_values.get("task", ""))  # now, because its nodes would refuse to start
 
@@ -139,22 +123,24 @@ def resolve(
         stored_settings = load_settings(directory, genesis.params)
         if in_force is not None:
             stored_settings = _apply_configuration(stored_settings, genesis.params, in_force)
-        values = _resolve_resumed(stored_settings, user_values, task, directory, purpose)
+        values = _resolve_resumed(stored_settings, user_values, workload, directory, purpose)
 
-        allow_stored_code(directory, user_values.get("task"), user_values.get("attack", ()), is_object=task is not None)
-        if task is None:
+        allow_stored_code(
+            directory, user_values.get("task"), user_values.get("attack", ()), is_object=workload is not None
+        )
+        if workload is None:
             validate_same_code(stored_settings.task, genesis.code, directory / CODE)
-            task = _load_task(stored_settings.task)
+            workload = _load_task(stored_settings.task)
             # This refuses values that the task ignores. It runs the task's code, so that code was checked first.
-            _get_checked_suggestions(task, stored_settings.trainers, user_values)
+            _get_checked_suggestions(workload, stored_settings.trainers, user_values)
     else:
         stored_settings = ResolvedSettings()
         inherited = list_inherited(user_values, purpose, GIVEN) if "start_from" in user_values else {}
-        values, task = _resolve_new(inherited | user_values, task, purpose)
+        values, workload = _resolve_new(inherited | user_values, workload, purpose)
         if "start_from" in user_values and purpose not in WITH_SERVICES:
-            restore_encoding(user_values["start_from"], task)
+            restore_encoding(user_values["start_from"], workload.row_task)
 
-    return Resolution(_build_settings(stored_settings, values, user_values, purpose), task)
+    return Resolution(_build_settings(stored_settings, values, user_values, purpose), workload)
 
 
 def resolve_stored(given: Given, directory: Path) -> ResolvedSettings:
@@ -281,34 +267,34 @@ def list_preset_values(name: str) -> dict[str, Any]:
     return values.by_name
 
 
-def _load_task(name: str) -> Task:
+def _load_task(name: str) -> Workload:
     try:
         warn_of_other_versions(name)
-        return get_task(name)
+        return get_workload(name)
     except DataError, MissingExtraError:
         raise
     except UsageError as error:
         raise ParameterError("task", str(error)) from error
 
 
-def _resolve_new(user_values: dict[str, Any], task: Task | None, purpose: Purpose) -> tuple[_Values, Task]:
+def _resolve_new(user_values: dict[str, Any], workload: Workload | None, purpose: Purpose) -> tuple[_Values, Workload]:
     """Return the values of all parameters for a new chain, and its task. Load the task if ``task`` is None."""
     values = _Values(ResolvedSettings())
     preliminary_values = {**values.by_name, **_read_preset(user_values.get("preset", DEFAULT)), **user_values}
-    if task is None and _is_private(preliminary_values) and "task" in user_values:
+    if workload is None and _is_private(preliminary_values) and "task" in user_values:
         user_values = {**user_values, "task": privacy_defaults.choose_private_task(user_values["task"])}
-    if task is None:
-        task = _load_task(user_values.get("task", preliminary_values["task"]))
+    if workload is None:
+        workload = _load_task(user_values.get("task", preliminary_values["task"]))
 
     suggestions = _get_checked_suggestions(
-        task, preliminary_values["trainers"], user_values, is_private=_is_private(user_values)
+        workload, preliminary_values["trainers"], user_values, is_private=_is_private(user_values)
     )
     preset = user_values.get("preset") or suggestions.get("preset", DEFAULT)
     reserved_names = _list_reserved(preset, purpose)
     suggestions = {name: value for name, value in suggestions.items() if name not in reserved_names}
 
     # Each step overrides the earlier ones: the task's training settings, the preset, the task's suggestions, the user.
-    values.apply(_list_training(task), TASK)
+    values.apply(_list_training(workload), TASK)
     values.apply(_read_preset(preset), f"preset {preset}")
     values.apply(suggestions, TASK)
     _fit_rate_to_optimizer(values, user_values)
@@ -325,7 +311,7 @@ def _resolve_new(user_values: dict[str, Any], task: Task | None, purpose: Purpos
     _validate_combination(values.by_name, user_values, purpose)
     if values.by_name["codec"] == AUTO:
         values.sources["codec"] = _FROM_MODEL  # the genesis will hold only the result
-    return values, task
+    return values, workload
 
 
 def _list_reserved(preset: str, purpose: Purpose) -> set[str]:
@@ -359,32 +345,32 @@ def _is_private(values: Given) -> bool:
     return bool(values.get("dp_epsilon") or values.get("dp_noise_multiplier"))
 
 
-def _list_training(task: Task) -> dict[str, Any]:
-    return {name: getattr(task.default_settings, name) for name, item in PARAMETERS.items() if item.group == TRAINING}
+def _list_training(workload: Workload) -> dict[str, Any]:
+    return {
+        name: getattr(workload.default_settings, name) for name, item in PARAMETERS.items() if item.group == TRAINING
+    }
 
 
-def _get_checked_suggestions(task: Task, trainers: int, user_values: Given, *, is_private: bool = False) -> Given:
+def _get_checked_suggestions(
+    workload: Workload, trainers: int, user_values: Given, *, is_private: bool = False
+) -> Given:
     """Return the task's suggestions, and refuse a value of the user that the task would ignore."""
-    validate_capabilities(task)
-    for warning in describe_lost_capabilities(task):
-        warn_once(warning)
-
-    suggestions = task.suggest_settings(trainers) if has_capability(task, SuggestingTask) else Suggestions()
+    suggestions = workload.suggest_settings(trainers)
 
     ignore_reasons = dict(suggestions.unread)
-    if has_capability(task, PartitionedTask):
+    if workload.row_task is None:
         ignore_reasons |= dict.fromkeys(
             ("partition", "validator_partition", "common_examples"), "it divides its data itself"
         )
         if user_values.get("sizes") == SHARD_SIZES:
             raise ParameterError(
-                "sizes", f"{task.name} divides its data itself; give --sizes a number for each trainer."
+                "sizes", f"{workload.name} divides its data itself; give --sizes a number for each trainer."
             )
     for name in user_values:
         if name in ignore_reasons:
             flag = PARAMETERS[name].flag
             raise ParameterError(
-                name, f"{flag} has no effect on {task.name}, because {ignore_reasons[name]}; leave it out."
+                name, f"{flag} has no effect on {workload.name}, because {ignore_reasons[name]}; leave it out."
             )
 
     suggested_values = dict(suggestions.values)
@@ -393,7 +379,9 @@ def _get_checked_suggestions(task: Task, trainers: int, user_values: Given, *, i
     try:
         return _expand(read_values(suggested_values))
     except UsageError as error:
-        raise ParameterError("task", f"The settings that {task.name} suggests do not fit a chain: {error}") from error
+        raise ParameterError(
+            "task", f"The settings that {workload.name} suggests do not fit a chain: {error}"
+        ) from error
 
 
 def _require_no_end(user_values: Given) -> None:
@@ -566,22 +554,26 @@ def _apply_configuration(
 
 
 def _resolve_resumed(
-    stored_settings: ResolvedSettings, user_values: dict[str, Any], task: Task | None, directory: Path, purpose: Purpose
+    stored_settings: ResolvedSettings,
+    user_values: dict[str, Any],
+    workload: Workload | None,
+    directory: Path,
+    purpose: Purpose,
 ) -> _Values:
     """Return the values with which a stored chain continues, and refuse values that contradict the chain.
 
     Args:
         stored_settings: The settings of the stored chain.
         user_values: The values that the user gave.
-        task: The task, if the caller has it as an object.
+        workload: The task, if the caller has it as an object.
         directory: The directory of the chain.
         purpose: What the settings are for. Only a run may change its training settings.
     """
     values = _Values(stored_settings)
-    if "task" in user_values and stored_settings.params.privacy.noise and task is None:
+    if "task" in user_values and stored_settings.params.privacy.noise and workload is None:
         user_values = {**user_values, "task": privacy_defaults.choose_private_task(user_values["task"])}
 
-    task_edits = {} if task is None else _find_edited_training(task, stored_settings, values, user_values)
+    task_edits = {} if workload is None else _find_edited_training(workload, stored_settings, values, user_values)
     training_changes = {
         name: value for name, value in user_values.items() if purpose == "run" and PARAMETERS[name].is_steerable
     }
@@ -608,15 +600,17 @@ def _resolve_resumed(
     return values
 
 
-def _find_edited_training(task: Task, stored: ResolvedSettings, values: _Values, user_values: Given) -> dict[str, Any]:
+def _find_edited_training(
+    workload: Workload, stored: ResolvedSettings, values: _Values, user_values: Given
+) -> dict[str, Any]:
     """Return the task's own training settings that differ from those which a stored run took from it.
 
     A task that is given as a Python object has no digest of its code, so only this comparison shows an edit.
     """
-    suggestions = _get_checked_suggestions(task, stored.trainers, user_values)
+    suggestions = _get_checked_suggestions(workload, stored.trainers, user_values)
 
     edited_settings = {}
-    for name, own_value in _list_training(task).items():
+    for name, own_value in _list_training(workload).items():
         if stored.sources.get(name) != TASK:
             continue
         # A suggestion replaces the task's own value, so a run that took the suggestion has seen no edit.
@@ -703,13 +697,13 @@ def change_params(params: ChainParams, given: Given) -> ChainParams:
     return write_values(current_settings, values.by_name).params
 
 
-def change_training(state: ChainState, given: Given, task: Task | None) -> TrainSettings:
+def change_training(state: ChainState, given: Given, workload: Workload | None) -> TrainSettings:
     """Return the training settings of a running chain with the user's values, for a plan.
 
     Args:
         state: The chain's newest state, with the settings in force.
         given: The user's values, by parameter.
-        task: The chain's task, if it is known here. It may say that it ignores a value.
+        workload: The chain's task, if it is known here. It may say that it ignores a value.
 
     Raises:
         UsageError: If a value would have no effect, or the schedule would have ended already.
@@ -720,8 +714,8 @@ def change_training(state: ChainState, given: Given, task: Task | None) -> Train
     values = _Values(current_settings)
     values.apply(given, GIVEN)
 
-    if task is not None:
-        _get_checked_suggestions(task, len(state.core.trainers), given)
+    if workload is not None:
+        _get_checked_suggestions(workload, len(state.core.trainers), given)
     _require_read(values, given)
     _validate_training(values.by_name, given)
 
@@ -766,20 +760,20 @@ def end_at(settings: ResolvedSettings, height: int) -> ResolvedSettings:
     return dataclasses.replace(settings, rounds=height, sources={**settings.sources, "rounds": "the run ended early"})
 
 
-def fit_to_model(settings: ResolvedSettings, task: Task, model: ModelSpec) -> ResolvedSettings:
+def fit_to_model(settings: ResolvedSettings, workload: Workload, model: ModelSpec) -> ResolvedSettings:
     """Return the settings with the codec, chunk size and learning rate that suit the model, unless they were chosen.
 
     Args:
         settings: The result of ``resolve``.
-        task: The task, which says whether it trains with its own loop, and which optimizer its model brings.
+        workload: The task, which says whether it trains with its own loop, and which optimizer its model brings.
         model: The description of the model, with the numbers of trained and frozen parameters.
     """
-    return _fit_codec(fit_training(settings, task), task, model)
+    return _fit_codec(fit_training(settings, workload), workload, model)
 
 
-def fit_training(settings: ResolvedSettings, task: Task) -> ResolvedSettings:
+def fit_training(settings: ResolvedSettings, workload: Workload) -> ResolvedSettings:
     """Return the settings with the model's optimizer and learning rate, if it has them and the user chose none."""
-    model_settings = list_model_settings(task.model_info())
+    model_settings = list_model_settings(workload.model_info())
     adopted_settings = {name: value for name, value in model_settings.items() if settings.sources.get(name) == TASK}
     sources = {**settings.sources, **dict.fromkeys(adopted_settings, _FROM_MODEL)}
     return dataclasses.replace(
@@ -793,13 +787,13 @@ def note_codec_reason(settings: ResolvedSettings, fitted: ResolvedSettings) -> R
     return dataclasses.replace(settings, sources={**settings.sources, **reasons})
 
 
-def is_same_run(stored: ResolvedSettings, fresh: ResolvedSettings, task: Task, model: ModelSpec) -> bool:
+def is_same_run(stored: ResolvedSettings, fresh: ResolvedSettings, workload: Workload, model: ModelSpec) -> bool:
     """Return whether new settings, once fitted to the model, equal those of a stored run.
 
     Args:
         stored: The settings of the stored run.
         fresh: The settings that the same request would give a new run.
-        task: The task of both.
+        workload: The task of both.
         model: The model in the stored genesis.
     """
     # ``fit_training`` would ask the task for its model, which may need data that the task cannot find yet. So the
@@ -810,12 +804,12 @@ def is_same_run(stored: ResolvedSettings, fresh: ResolvedSettings, task: Task, m
             model_settings[name] = value
 
     fresh = dataclasses.replace(fresh, training=dataclasses.replace(fresh.training, **model_settings))
-    return _fit_codec(stored, task, model) == _fit_codec(fresh, task, model)
+    return _fit_codec(stored, workload, model) == _fit_codec(fresh, workload, model)
 
 
-def _fit_codec(settings: ResolvedSettings, task: Task, model: ModelSpec) -> ResolvedSettings:
+def _fit_codec(settings: ResolvedSettings, workload: Workload, model: ModelSpec) -> ResolvedSettings:
     """Return the settings with a codec in place of ``auto``, and with a chunk size if the user chose none."""
-    is_sgd = settings.training.optimizer == "sgd" and has_capability(task, LoopDeclaringTask) and not task.has_own_loop
+    is_sgd = settings.training.optimizer == "sgd" and workload.has_own_loop is False
     choice = choose_codec(
         settings.params,
         model.count("train"),

@@ -11,9 +11,10 @@ from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.text_files import load_json
 from flobc.chain.local_system_directory import is_system_directory
 from flobc.chain.run_directory import is_run_directory
-from flobc.learning.data.division import DividingTask, Division
+from flobc.learning.data.division import Division, has_division
 from flobc.learning.data.task_uri import format_encoding
-from flobc.learning.task_api.capabilities import ExplainedTask, has_capability, has_members
+from flobc.learning.learners.shards import Shards
+from flobc.learning.task_api.calls import has_encoding
 from flobc.learning.task_api.model_spec import list_without_constants
 from flobc.learning.task_api.task import Splits, Task, compute_tensor_digest
 from flobc.preparation.held_out import HeldOut, hold_out, load_record
@@ -22,19 +23,19 @@ from flobc.protocol.genesis import ModelSpec
 _ENCODING_FILE = "encoding.json"
 
 
-def restore_encoding(root: Path | None, task: Task) -> None:
+def restore_encoding(root: Path | None, task: Task | None) -> None:
     """Let ``task`` use the encoding and the division with which the run in ``root`` began, if there is one.
 
     Raises:
         DataError: If the stored encoding is damaged.
     """
-    if root is None or not has_capability(task, ExplainedTask):
+    if root is None or not has_encoding(task):
         return
 
     stored = _load(root)
     if stored:
         task.keep_encoding(stored["encoding"])
-    if stored and has_members(task, DividingTask):
+    if stored and has_division(task):
         record = load_record(root)
         task.keep_division(Division(stored["divides_rows"], record.parts if record else {}))
 
@@ -58,21 +59,15 @@ def find_encoding_for_export(root: Path | None, model: ModelSpec) -> dict[str, A
     return encoding if frozen_digests == [compute_tensor_digest("uint8", (len(contents),), contents)] else None
 
 
-def record_data(root: Path, task: Task, splits: Splits | None) -> None:
-    """Store the encoding of a new run or system, and the digests of its data.
-
-    Args:
-        root: The run's directory.
-        task: Only a task that explains its encoding has one to store.
-        splits: The whole data set, or None if the task divides its data itself.
-    """
-    if splits is None or not has_capability(task, ExplainedTask) or _load(root) is not None:
+def record_data(root: Path, shards: Shards | None) -> None:
+    """Store the encoding of a no-code task and the digests of its data, in the directory of a new run or system."""
+    if shards is None or not has_encoding(task := shards.task) or _load(root) is not None:
         return
 
     file_content = {
         "encoding": dict(task.get_encoding()),
-        "digests": _compute_digests(splits),
-        "divides_rows": has_members(task, DividingTask) and task.get_division().divides_rows,
+        "digests": _compute_digests(shards.splits),
+        "divides_rows": has_division(task) and task.get_division().divides_rows,
     }
     write_atomically(root / _ENCODING_FILE, [json.dumps(file_content, indent=1).encode(), b"\n"])
 
@@ -95,7 +90,7 @@ def differs_from_single_rows(task: Task, splits: Splits) -> bool:
 
     That release divided single rows. Dividing persons gives the same parts only if each has one example.
     """
-    if not has_members(task, DividingTask):
+    if not has_division(task):
         return False
     division = task.get_division()
     num_examples = len(splits.train) + len(splits.validation) + len(splits.test)

@@ -7,8 +7,9 @@ import numpy as np
 from flobc.config.value_types import NO_TRAINERS
 from flobc.errors import Choice, DecisionError
 from flobc.learning.data.task_uri import PREFIX, is_pretrained, parse_data_name
-from flobc.learning.task_api.model_spec import build_layout
-from flobc.learning.task_api.site_fit import (
+from flobc.learning.learners.port import Learner, Learners
+from flobc.learning.learners.shards import Shards, get_groups
+from flobc.learning.learners.site_fit import (
     ACCEPT,
     LEAVE_OUT,
     PROTECT,
@@ -18,19 +19,19 @@ from flobc.learning.task_api.site_fit import (
     find_unserved,
     measure_fit,
 )
-from flobc.preparation.data_shards import Shards, get_groups
+from flobc.learning.task_api.model_spec import build_layout
 from flobc.preparation.genesis_builder import PreparedChain
 from flobc.preparation.run_sites import name_sites
 from flobc.preparation.site_names import select_sites
 from flobc.protocol.params import is_trust_by_evidence
 
 
-def require_decisions(prepared: PreparedChain, shards: Shards, *, can_leave_out: bool) -> None:
+def require_decisions(prepared: PreparedChain, learners: Learners, *, can_leave_out: bool) -> None:
     """Measure the first model at each site of the data. Shards that a scheme has drawn at random are no sites.
 
     Args:
         prepared: The new chain.
-        shards: Its data.
+        learners: Its nodes' learners.
         can_leave_out: Whether the command has ``--leave-out``.
 
     Raises:
@@ -39,6 +40,10 @@ def require_decisions(prepared: PreparedChain, shards: Shards, *, can_leave_out:
     """
     settings = prepared.settings
     params = prepared.genesis.params
+    shards = learners.shards
+    if shards is None:
+        return
+
     trainer_groups = get_groups(shards.trainers)
     all_groups = [group for groups in trainer_groups for group in groups]
     accepted_groups = set(select_sites("accept_sites", settings.accept_sites, all_groups))
@@ -49,7 +54,7 @@ def require_decisions(prepared: PreparedChain, shards: Shards, *, can_leave_out:
     if kind == PREFIX and settings.start_from is None and not is_pretrained(parse_data_name(data_name).model):
         return  # its weights are random, and with few inputs they can fit some sites by chance
 
-    fits = _measure_sites(prepared, shards, names)
+    fits = _measure_sites(prepared, learners.test, shards, names)
     decided = {
         name
         for name, groups, trainer in zip(names, trainer_groups, prepared.trainers, strict=True)
@@ -72,7 +77,7 @@ def require_decisions(prepared: PreparedChain, shards: Shards, *, can_leave_out:
     raise DecisionError(describe_unserved(fits, undecided), choices)
 
 
-def _measure_sites(prepared: PreparedChain, shards: Shards, names: Sequence[str]) -> dict[str, Fit]:
+def _measure_sites(prepared: PreparedChain, learner: Learner, shards: Shards, names: Sequence[str]) -> dict[str, Fit]:
     """Return the first model's fit to each trainer's site by its name, where it can be measured."""
     splits = shards.splits
     assert splits is not None
@@ -83,6 +88,7 @@ def _measure_sites(prepared: PreparedChain, shards: Shards, names: Sequence[str]
         validation = train
         if splits.validation_groups is not None:
             validation = splits.validation[np.flatnonzero(np.isin(splits.validation_groups, groups))]
-        if fit := measure_fit(prepared.task, prepared.initial_model, num_trained, choose_examples(train, validation)):
+        site = learner.with_examples(choose_examples(train, validation))
+        if fit := measure_fit(site, prepared.initial_model, num_trained):
             fits[name] = fit
     return fits

@@ -16,6 +16,7 @@ from flobc.learning.data.task_uri import TaskUri
 from flobc.learning.frameworks.huggingface import build_hugging_face_task, tokenize
 from flobc.learning.frameworks.pytorch.batches import load_batch
 from flobc.learning.frameworks.pytorch.huggingface_files import load_tokenizer
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.model_spec import build_model_spec
 from flobc.learning.task_api.validation_budget import sample_evenly
 from flobc.learning.tasks.evaluate import evaluate_export
@@ -95,10 +96,10 @@ def test_invalid_tokenizer_template_or_adapter_configuration(base):
     elsewhere = get_task(TASK)
     other = get_task(TASK)
     elsewhere.describe_with(DataSource(shutil.copytree(base, base.parent / "no-data" / "base").parent))
-    validate_same_model(elsewhere, genesis)
+    validate_same_model(as_workload(elsewhere), genesis)
     (base / "chat_template.jinja").write_text(f"please {TEMPLATE}")
     with pytest.raises(UsageError, match=r"chat_template\.jinja is not that of the chain"):
-        validate_same_model(other, genesis)
+        validate_same_model(as_workload(other), genesis)
 
     weights = {name: 2 * values for name, values in load_file(base / "model.safetensors").items()}
     base.rename("moved")

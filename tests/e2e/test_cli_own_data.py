@@ -14,7 +14,8 @@ from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.main import main
 from flobc.config.shard_assignment import ShardAssignment
 from flobc.learning.tasks import get_task
-from flobc.preparation.data_shards import build_shards, load_training_shards
+from flobc.preparation.data_shards import build_shards
+from tests.support.learners import load_training_shards
 
 
 @pytest.fixture

@@ -12,6 +12,7 @@ from flobc import run
 from flobc.cli.main import main
 from flobc.config.parameters import read_values
 from flobc.learning.data.task_uri import TaskUri
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.task import DataSource
 from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.learning.tasks import get_task, own_data
@@ -136,7 +137,7 @@ def test_a_run_whose_rate_follows_from_the_model_is_recognised_and_extended(capl
     options = {"data_dir": Path("elsewhere").absolute(), **SMALL}
     first = run(task=get_task(TASK), rounds=1, directory="run", **options).prepared
     fresh, task = resolve(read_values({"task": TASK, "rounds": 1, **options}))
-    assert is_same_run(first.settings, fresh, task, first.genesis.model)
+    assert is_same_run(first.settings, fresh, as_workload(task), first.genesis.model)
     run(task=get_task(TASK), rounds=3, directory="run", **options)
     resumed = resolve({"rounds": 6}, directory=Path("run")).settings
     assert (resumed.training.learning_rate, resumed.training.schedule_rounds) == (0.05, 6)

@@ -11,6 +11,7 @@ import pytest
 from flobc import Evaluation, Examples, ModelInfo, Splits, TensorInfo, TrainResult, TrainSettings, run
 from flobc.chain.round_observers import Observer
 from flobc.errors import UsageError
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.node.local_update import UpdateCoding, make_update
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import resolve
@@ -58,9 +59,9 @@ class Notes(Observer):
 
 
 def train(task, **given):
-    settings, _ = resolve({"trainers": 2, "validators": 1, "rounds": 2, "workers": 1, **given}, task)
+    settings, _ = resolve({"trainers": 2, "validators": 1, "rounds": 2, "workers": 1, **given}, as_workload(task))
     notes = Notes()
-    result = run_chain(settings, task, is_task_named=False, observer=notes)
+    result = run_chain(settings, as_workload(task), is_task_named=False, observer=notes)
     assert all(decision.score > 0 for block in result.blocks for decision in block.body.decisions)
     return notes.text
 
@@ -207,7 +208,7 @@ def test_a_run_allocates_five_copies_of_a_large_model(tmp_path):
 def test_a_trainer_encodes_without_a_copy_of_its_residual():
     """Each worker thread would need it, which the run with one worker does not show."""
     settings, task = resolve({"task": "synthetic:parameters=600000"})
-    chain = prepare_chain(settings, task)
+    chain = prepare_chain(settings, as_workload(task))
     base = chain.initial_model
     residual = np.zeros_like(base)
     encode = partial(make_update, UpdateCoding(chain.genesis), base, base * 0.9, base, residual, candidate=None)

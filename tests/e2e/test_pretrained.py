@@ -84,7 +84,7 @@ def test_images_are_learnt_on_a_backbone_of_timm(transformers, size):
     result = run(task=task + size, trainers=1, validators=1, workers=1, rounds=2, steps=8, batch_size=6)
 
     assert result.test_accuracy > 0.8
-    export_folder(result.open_chain(), Path("out"), task=result.prepared.task)
+    export_folder(result.open_chain(), Path("out"), workload=result.prepared.workload)
     assert not verify_model(Path("out")).tensors.absent
 
     predictions = predict(Path("out"), images / "down" / "0.png")
@@ -101,7 +101,7 @@ def test_the_export_of_other_architectures_has_the_outputs_of_the_chain(transfor
     data = f"{write_topics(Path('topics.csv'))}?label=topic&" if is_text else f"{write_stripes(Path('images'), 5)}?"
     result = run(task=f"data:{data}model={model}", trainers=1, validators=1, rounds=1, steps=1, preset="fedavg")
     assert result.history[0]["accepted"] == 1
-    export_folder(result.open_chain(), Path("out"), task=result.prepared.task)
+    export_folder(result.open_chain(), Path("out"), workload=result.prepared.workload)
     assert not verify_model(Path("out")).tensors.absent
     loader = (
         transformers.AutoModelForSequenceClassification if is_text else transformers.AutoModelForImageClassification

@@ -14,6 +14,7 @@ from flobc.chain.round_observers import Observer
 from flobc.cli.main import main
 from flobc.config.parameters import read_values
 from flobc.errors import UsageError
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.model_export.export import export_folder
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
@@ -100,7 +101,7 @@ def test_a_model_says_whether_its_noise_or_only_its_keys_are_known(tmp_path, cap
 def test_a_killed_run_repeats_its_noise(tmp_path):
     """PRIV-14: two updates with different noise would reveal more than one."""
     settings, task = resolve(read_values(OPTIONS))
-    prepared, shards = prepare_chain(settings, task), build_shards(settings, task)
+    prepared, shards = prepare_chain(settings, as_workload(task)), build_shards(settings, task)
     with open_stores(tmp_path / "one", settings, prepared) as stores:
         simulation = SimulationEngine(settings, EngineDeps(prepared, shards, KillSwitch(7).guard(stores), Observer()))
         with closing(simulation), pytest.raises(Killed):

@@ -17,6 +17,7 @@ from flobc.chain.round_observers import Observer
 from flobc.chain.verification import verify_chain
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import UsageError
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.blocks import Block, compute_header_digest
@@ -133,7 +134,7 @@ def test_a_run_that_is_killed_repeatedly_finishes(scheme: str, codec: str, write
 
 def start_and_kill(root: Path, settings: ResolvedSettings, writes: int) -> None:
     """A run in a directory, killed: only the operating system closes its files."""
-    prepared, shards = prepare_chain(settings, task), build_shards(settings, task)
+    prepared, shards = prepare_chain(settings, as_workload(task)), build_shards(settings, task)
     with open_stores(root, settings, prepared) as stores:
         guarded = KillSwitch(writes).guard(stores)
         simulation = SimulationEngine(settings, EngineDeps(prepared, shards, guarded, Observer(), 2))

@@ -21,7 +21,7 @@ from flobc.chain.early_end import has_ended_early
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
-from flobc.learning.task_api.calls import closing_task
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.model_constants import LOOP_LENGTH, digest_text, has_outputs, list_model_constants
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_spec import build_model_spec
@@ -77,7 +77,7 @@ def _launcher(python, tmp_path, monkeypatch):
 @pytest.fixture
 def open_task():
     def open_one(name, sites=1):
-        stack.enter_context(closing_task(task := get_task(name)))
+        stack.enter_context(closing(task := get_task(name)))
         splits = task.load_partitions(DataSource(), sites)
         task.assign_all_nodes()
         return task, splits, task.initial_vector(0)
@@ -117,11 +117,11 @@ def test_three_rounds_give_the_weights_of_the_librarys_uninterrupted_training(li
     constants = list_model_constants(result.prepared.genesis.model)
     assert "last_loss" not in constants
     assert has_outputs(constants) == (ranks == 1)
-    assert ("because the script has several ranks" in str(result.prepared.task.notes)) == (ranks > 1)
+    assert ("because the script has several ranks" in str(result.prepared.workload.row_task.notes)) == (ranks > 1)
     assert constants[LOOP_LENGTH] == digest_text({"accelerate": "6", "keras": "24"}.get(library, "12"))
 
     with safe_open("alone.safetensors", "np") as alone:
-        for tensor, start, stop in result.prepared.task.model_info().layout:
+        for tensor, start, stop in result.prepared.workload.model_info().layout:
             expected = alone.get_tensor(tensor.name.split(".")[1] if library == "keras" else tensor.name)
             np.testing.assert_allclose(result.vector[start:stop], expected.ravel(), atol=2e-5, err_msg=tensor.name)
         if ranks == 1:  # otherwise Lightning states the loss of one rank
@@ -218,10 +218,10 @@ def test_epochs_of_other_lengths_are_reported_in_a_run_and_by_a_service(samples,
     sampler = f"torch.utils.data.RandomSampler(inputs, num_samples={samples})"
     name = write(f"options['training'] = torch.utils.data.DataLoader(inputs, 8, sampler={sampler})")
     genesis = run(task=name, rounds=1, steps=2, validators=1).prepared.genesis
-    with closing_task(task := get_task(name)):
+    with closing(task := get_task(name)):
         task.load_partitions(DataSource(), 2)
         task.assign_node("trainer", 1, os.environ["FLOBC_LAUNCHER"])
-        validate_same_model(task, genesis)
+        validate_same_model(as_workload(task), genesis)
     assert caplog.text.count("differ in length") == (0 if samples else 2)
 
 
@@ -617,11 +617,11 @@ def test_sites_that_disagree_are_refused_in_a_run_and_as_services(before, senten
     with pytest.raises(UsageError, match=sentence):
         run(task=write(before), directory="chain")
     assert main(["ops", "genesis", "--task", write(before), "--dir", "chain"]) == 0
-    with closing_task(task := get_task(write(before))):
+    with closing(task := get_task(write(before))):
         task.load_partitions(DataSource(), 2)
         task.assign_node("trainer", 1, os.environ["FLOBC_LAUNCHER"])
         with pytest.raises(UsageError, match=sentence):
-            validate_same_model(task, load_genesis(Path("chain")))
+            validate_same_model(as_workload(task), load_genesis(Path("chain")))
 
 
 def test_common_values_are_pooled_certified_and_exported_and_a_moving_buffer_may_differ():

@@ -16,7 +16,7 @@ from flobc.chain.update_readers import describe_readers
 from flobc.chain.verification import verify_chain
 from flobc.cli.main import main
 from flobc.errors import DataError
-from flobc.learning.task_api.capabilities import has_public_data
+from flobc.learning.task_api.calls import has_public_data
 from flobc.learning.tasks.synthetic import SyntheticOptions, TrivialTask
 from flobc.research.simulation import runner
 

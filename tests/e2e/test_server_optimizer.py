@@ -19,6 +19,7 @@ from flobc.errors import UsageError, VerificationError
 from flobc.learning.task_api.task import Evaluation, Examples, ModelInfo, Splits, TensorInfo, TrainResult, TrainSettings
 from flobc.model_export.export import export_model
 from flobc.node.aggregation import Sources, UpdateEngine
+from flobc.node.certified_models import CertifiedModels
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.peer_fetching import FetchedModels
@@ -118,7 +119,7 @@ def test_a_late_validator_fetches_the_moments_like_a_model():
     own = MemoryModels()
     reader = PayloadReader(genesis, result.prepared.validators)
     models = FetchedModels(own, stores.models.get)
-    engine = LearningEngine(Regression(), genesis, models, stores.payloads.get, reader=reader)
+    engine = LearningEngine(genesis, CertifiedModels(models), stores.payloads.get, reader=reader)
     assert engine.aggregate(build_closed_round(block, engine.genesis.params), parent.header) == block.result
     assert all(map(own.has, block.header.vectors))
 

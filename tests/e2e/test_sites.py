@@ -206,11 +206,11 @@ def test_images_and_arrays_keep_their_encoding_when_a_run_is_resumed(flobc, data
 
     options = {"task": f"data:{data}?model=linear", "trainers": 2, "validators": 1, "directory": "run"}
     write(8)
-    before = run(rounds=1, **options).prepared.task.get_encoding()
+    before = run(rounds=1, **options).prepared.workload.row_task.get_encoding()
     write(12)
     resumed = run(rounds=2, **options)
     assert len(resumed.test_set) == 4 + 2  # a fifth of the first 24 examples, and of the 12 new ones
-    assert resumed.prepared.task.get_encoding() == before
+    assert resumed.prepared.workload.row_task.get_encoding() == before
     if data == "images":
         assert flobc("model evaluate run --data images")[0]["sites"][0]["examples"] == 36
 

@@ -15,8 +15,9 @@ from flobc.chain.export import export_chain
 from flobc.chain.model_replay import ModelReplay
 from flobc.chain.readers import open_chain
 from flobc.errors import UsageError, VerificationError
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.model_spec import build_model_spec
-from flobc.learning.tasks import get_task
+from flobc.learning.tasks.registry import get_workload
 from flobc.node.local_update import find_mechanism
 from flobc.node.round_results import find_result_defect
 from flobc.preparation.codec_choice import COMPRESS_FROM, choose_codec
@@ -160,14 +161,14 @@ def test_a_sample_that_is_too_small_to_hide_an_update_is_warned_of(
     caplog: pytest.LogCaptureFixture, options: dict, is_warned: bool
 ) -> None:
     settings = resolve_keywords(**{"task": TASK, "trainers": 10, "participation": "10%", **options})
-    prepare_chain(settings, get_task(TASK))
+    prepare_chain(settings, get_workload(TASK))
     assert ("draws only 1 of the 10 trainers" in caplog.text, bool(caplog.text)) == (is_warned, is_warned)
 
 
 def test_private_steps_are_sized_for_the_trainers_of_a_round() -> None:
     """PRIV-12."""
     settings = resolve_keywords(**{"trainers": 20, "participation": "25%", "dp_epsilon": 8})
-    assert find_mechanism(prepare_chain(settings, get_task(settings.task)).genesis).trainers == 5
+    assert find_mechanism(prepare_chain(settings, get_workload(settings.task)).genesis).trainers == 5
 
 
 @pytest.mark.parametrize(
@@ -182,7 +183,7 @@ def test_private_steps_are_sized_for_the_trainers_of_a_round() -> None:
 )
 def test_only_convolutions_with_sgd_make_a_chain_sparse_by_default(build, optimizer: str, loop, codec: str) -> None:
     task = TorchTask("wide", build, None, TrainSettings(optimizer=optimizer), train_model=loop)
-    settings = fit_to_model(*resolve({}, task), build_model_spec(task.model_info(), 1 << 17))
+    settings = fit_to_model(*resolve({}, as_workload(task)), build_model_spec(task.model_info(), 1 << 17))
     assert (settings.params.codec, settings.params.density_shift) == (codec, 3 if codec == "sparse" else 4)
     assert describe_codec(settings).startswith(f"{codec} (follows from the model: ")
 

@@ -17,7 +17,7 @@ from flobc.chain.summary import read_header_metrics
 from flobc.cli.main import main
 from flobc.errors import DataError, FlobcError, UsageError
 from flobc.learning.task_api.train_settings import decode_train_settings, encode_train_settings
-from flobc.learning.tasks.registry import get_agreed_task
+from flobc.learning.tasks.registry import get_agreed_workload
 from flobc.learning.user_code.task_code import compute_code_digest
 from flobc.protocol.configuration import Plan
 from flobc.protocol.consensus import round_decisions
@@ -177,7 +177,7 @@ def test_pinned_packages_are_compared_with_the_installed_ones(tmp_path, caplog):
     Path(name).write_text("from flobc import get_task\ntask = get_task('synthetic')\n")
     (tmp_path / "requirements.txt").write_text("numpy==1.0\ntorch>=2\nclick==1; python_version < '3'\n")
     run(task=name, rounds=1, **SMALL)
-    get_agreed_task(name, compute_code_digest(name))  # as services do
+    get_agreed_workload(name, compute_code_digest(name))  # as services do
     assert caplog.text.count(f"requires numpy==1.0 ({np.__version__} installed), so") == 2
 
 

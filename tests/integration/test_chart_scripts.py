@@ -9,7 +9,7 @@ import pytest
 
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.kafka.connection import open_client
-from flobc.learning.tasks import get_task
+from flobc.learning.tasks.registry import get_workload
 from flobc.ports.topics import get_topic_names
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.encoding import encode
@@ -41,7 +41,7 @@ def list_topics(address: str) -> set[str]:
 @pytest.fixture
 def chain(tmp_path: Path) -> tuple[Path, str]:
     """A folder with a chain's genesis, and the name of its log."""
-    genesis = prepare_chain(make_settings(task="synthetic"), get_task("synthetic")).genesis
+    genesis = prepare_chain(make_settings(task="synthetic"), get_workload("synthetic")).genesis
     (tmp_path / "genesis").write_bytes(encode(genesis))
     return tmp_path, get_topic_names(genesis).log
 

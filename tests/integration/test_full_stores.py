@@ -14,7 +14,7 @@ from flobc.adapters.kafka.connection import KafkaSettings, open_client
 from flobc.chain.run_directory import load_genesis
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import FlobcError
-from flobc.learning.tasks import get_task
+from flobc.learning.tasks.registry import get_workload
 from flobc.ops.doctor.kafka import check_kafka
 from flobc.ops.doctor.redis import check_redis
 from flobc.ops.local.system import create_system
@@ -82,7 +82,7 @@ def volumes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Volumes]:
     if os.geteuid():
         pytest.skip("only root can mount a small disk")
     root = tmp_path_factory.mktemp("full") / "chain"
-    create_system(root, build_settings(), get_task(TASK), LEDGERS)
+    create_system(root, build_settings(), get_workload(TASK), LEDGERS)
     disks = []
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("FLOBC_METRICS", "127.0.0.1:0")

@@ -52,11 +52,11 @@ JOIN = """
 import pathlib
 from flobc.chain.run_directory import load_genesis
 from flobc.learning.task_api.task import DataSource
-from flobc.learning.tasks.registry import get_agreed_task
+from flobc.learning.tasks.registry import get_agreed_workload
 from flobc.preparation.genesis_builder import validate_same_model
 
 genesis = load_genesis(pathlib.Path("run"))
-task = get_agreed_task(genesis.task, genesis.code)
+task = get_agreed_workload(genesis.task, genesis.code)
 task.describe_with(DataSource(directory=pathlib.Path.cwd()))
 validate_same_model(task, genesis)
 """

@@ -18,7 +18,7 @@ from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import EXIT_STOPPED, EXIT_USAGE, EXIT_VERIFICATION, main
 from flobc.errors import DataError, TransientError
 from flobc.learning.frameworks.thread_limits import prepare_worker
-from flobc.learning.tasks import get_task
+from flobc.learning.tasks.registry import get_workload
 from flobc.ops.doctor.certificates import check_grpc_certificates
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.system import create_system
@@ -146,7 +146,7 @@ def create_chain(system: SecureSystem) -> None:
     create_system(
         system.root,
         make_settings(task=TASK, trainers=1, validators=VALIDATORS, params=params, chunk_size=4, seed=3),
-        get_task(TASK),
+        get_workload(TASK),
         1,
     )
     system.kafka.allow(get_chain_id(load_genesis(system.root)).hex()[:16], USERS)

@@ -13,7 +13,7 @@ from flobc.adapters.filesystem.key_files import create_private_file, encode_key
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.cli.main import main
 from flobc.learning.task_api.common_examples import FILE_NAME
-from flobc.learning.tasks import get_task
+from flobc.learning.tasks.registry import get_workload
 from flobc.ops.local.free_ports import find_free_port
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import resolve
@@ -32,7 +32,7 @@ HOST = "127.0.0.1"
 
 def write_study(folder):
     request = {"trainers": 3, "validators": 3, "min_updates": 3, "sync": "bsp"}
-    seeded = prepare_chain(*resolve(request, get_task("synthetic")))
+    seeded = prepare_chain(*resolve(request, get_workload("synthetic")))
     _, chain = start_study(seeded, files=None, purpose=f"Test {uuid.uuid4()}")
     (folder / "genesis").write_bytes(encode(chain.genesis))
     (folder / "study.json").write_bytes(chain.proof)

@@ -13,7 +13,6 @@ import pytest
 from flobc import DataSource, TrainSettings, get_task
 from flobc.chain.certified_models import read_model
 from flobc.chain.readers import open_chain
-from flobc.learning.task_api.calls import closing_task
 from flobc.learning.task_api.model_spec import build_step_coding
 from flobc.numerics.codecs.chunking import decode_update
 from flobc.runtime.health_issues import read_health_issues
@@ -107,7 +106,7 @@ def test_scripts_with_two_ranks_train_one_chain_and_return_after_a_rank_is_kille
 
         Path("paused").unlink()
         monkeypatch.setenv("FLOBC_LAUNCHER", shlex.join(python))
-        with closing_task(task := get_task(TASK)):
+        with closing(task := get_task(TASK)):
             shards = task.load_partitions(DataSource(), 3).train
             for model, published in zip(models, payloads, strict=True):
                 updates = [

@@ -32,8 +32,8 @@ from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import Observer
 from flobc.cli.main import main
 from flobc.model_export.export import export_folder
-from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
+from flobc.preparation.node_learners import open_learners
 from flobc.preparation.resolve import resolve
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import Identity
@@ -97,7 +97,7 @@ def _finish(sites, settings, task, prepared, proof):
     """Do the work of a study's supervisors: train, export and measure."""
     name = read_proof(proof).proposed.proposal.name
     with tempfile.TemporaryDirectory() as scratch, open_stores(None, settings, prepared) as stores:
-        deps = EngineDeps(prepared, build_shards(settings, task), stores, Observer(), 1, None)
+        deps = EngineDeps(prepared, open_learners(settings, task), stores, Observer(), 1, None)
         with closing(SimulationEngine(settings, deps)) as engine:
             engine.run(_ROUNDS)
 

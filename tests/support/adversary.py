@@ -14,10 +14,10 @@ from typing import Any
 
 import numpy as np
 
-from flobc.adapters.memory_stores import MemoryModels, MemorySeals
+from examples.numpy_task import task as numpy_task
+from flobc.adapters.memory_stores import MemorySeals
 from flobc.learning.task_api.train_settings import TrainSettings, encode_train_settings
 from flobc.node.chain_followers import Environment, Follower, LiveFollower
-from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, make_update
 from flobc.node.log_monitor import LogMonitor
 from flobc.node.seeds import Durations
@@ -60,6 +60,7 @@ from flobc.protocol.sync_schemes import is_k_allowed
 from flobc_validator.log_recovery import LogRecovery
 from tests.support.dialogue import build_batch, build_genesis, build_result, digest, identities, identity
 from tests.support.hand_scheduler import HandScheduler
+from tests.support.learners import bind, build_training_engine
 from tests.support.masked_chain import MODEL
 
 NUM_TRAINERS = 6
@@ -217,7 +218,7 @@ class Trainer(Follower):
         self._random = np.random.default_rng(index)
 
         environment = Environment(self, HandScheduler(), Durations(0), digest("process"))
-        spec = TrainerSpec(index, key, range(100))
+        spec = TrainerSpec(index, key, bind(numpy_task, range(100)))
         context = TrainerContext(network.engine, 0)
         self._node = TrainerNode(environment, context, spec, self._send_update, add_training=self._train)
 
@@ -311,7 +312,7 @@ class Network:
         genesis = build_genesis(validators=num_validators, trainers=NUM_TRAINERS, params=params)
         self.genesis = replace(genesis, model=MODEL, training=encode_train_settings(TrainSettings()))
         self.initial_state = self.newest_state = build_initial_state(self.genesis)
-        self.engine = LearningEngine(None, self.genesis, MemoryModels(), lambda _: None)
+        self.engine = build_training_engine(self.genesis)
         self.directory = directory
 
         self.history = History()

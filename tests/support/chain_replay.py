@@ -2,7 +2,7 @@
 
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryLog, MemoryModels, MemoryPayloads
 from flobc.chain.readers import ChainReader
-from flobc.learning.tasks import get_task
+from flobc.node.certified_models import CertifiedModels
 from flobc.node.chain_followers import SharedLog
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.payload_encryption import PayloadReader
@@ -28,7 +28,7 @@ def replay(reader: ChainReader) -> tuple[list[Block], dict[int, bytes]]:
     models.put(genesis.initial_model, first)
 
     payload_reader = PayloadReader(genesis, reader.keys, reader.secrets)
-    engine = LearningEngine(get_task(genesis.task), genesis, models, payloads.get, reader=payload_reader)
+    engine = LearningEngine(genesis, CertifiedModels(models), payloads.get, reader=payload_reader)
     follower = SharedLog(log, state)
     follower.subscribe(on_commit=lambda state: blocks.append(state.head))
 

@@ -9,6 +9,7 @@ import torch
 from flobc import Splits, run
 from flobc.learning.frameworks.huggingface import build_hugging_face_task, tokenize
 from flobc.learning.frameworks.pytorch.determinism import own_randomness
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.model_export.export import export_folder
 from flobc.model_export.proof import CONVERTED, verify_model
 
@@ -56,7 +57,7 @@ def require_exported(base: Path, out: Path, build=None, **options):
         "t", build or base, lambda _: Splits(chats, chats, chats), kind="CausalLM", **options
     )
     result = run(task=task, trainers=1, validators=1, rounds=1, workers=1, steps=2, learning_rate=0.02, preset="fedavg")
-    manifest = export_folder(result.open_chain(), out, task=task)
+    manifest = export_folder(result.open_chain(), out, workload=as_workload(task))
 
     names = {
         "PeftModel": peft.PeftModel,

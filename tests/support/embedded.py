@@ -9,9 +9,10 @@ from flobc.chain.round_observers import Observer, RoundReport
 from flobc.chain.run_directory import Stores, build_memory_stores
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.config.run_parameters import ResolvedSettings
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.task import Task
-from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import PreparedChain, prepare_chain
+from flobc.preparation.node_learners import open_learners
 from flobc.protocol.blocks import Block, Decision
 from flobc.protocol.consensus.state import ChainState
 from flobc.research.simulation.engine import EngineDeps, SimulationEngine
@@ -50,8 +51,9 @@ class Simulation:
 
     def __init__(self, settings: ResolvedSettings, task: Task = numpy_task, stores: Stores | None = None) -> None:
         self.settings = settings
-        self.prepared: PreparedChain = prepare_chain(settings, task)
-        self.shards = build_shards(settings, task)
+        self.prepared: PreparedChain = prepare_chain(settings, as_workload(task))
+        self.learners = open_learners(settings, self.prepared.workload)
+        self.shards = self.learners.shards
         self.stores = stores or build_memory_stores(self.prepared.genesis)
         self.recorder = RoundRecorder()
 
@@ -62,7 +64,7 @@ class Simulation:
         observer: Observer = self.recorder
         simulation = kind(
             self.settings,
-            EngineDeps(self.prepared, self.shards, self.stores, observer, self.settings.workers),
+            EngineDeps(self.prepared, self.learners, self.stores, observer, self.settings.workers),
             **seams,
         )
         try:

@@ -16,6 +16,7 @@ from flobc.chain.local_system_directory import SystemPlan
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import RemoteProtocolError
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.task import Task
 from flobc.ops.local import system as local_system
 from flobc.ops.local.free_ports import find_free_port
@@ -153,13 +154,15 @@ def faulty_system(root: Path, task: Task = gated_task.task, **options: Any) -> I
         patch.setenv(GATES, str(gates))
         patch.setattr(local_system, "start_kafka", partial(start_kafka, more=_build_listeners(proxies)))
         patch.setattr(local_system, "_build_environment", partial(_detour, proxies, local_system._build_environment))
-        create_system(root, _build_settings(task, options), task, LEDGERS)
+        create_system(root, _build_settings(task, options), as_workload(task), LEDGERS)
         closing.enter_context(running(system, system.restart))
         yield system
 
 
 def _build_settings(task: Task, options: Mapping[str, Any]) -> ResolvedSettings:
-    settings = resolve({"trainers": TRAINERS, "validators": VALIDATORS, **options}, task, purpose="system").settings
+    settings = resolve(
+        {"trainers": TRAINERS, "validators": VALIDATORS, **options}, as_workload(task), purpose="system"
+    ).settings
     sync = replace(settings.params.sync, round_timeout_ms=1000 * ROUND_TIMEOUT_S, min_attendance_ppm=MIN_ATTENDANCE_PPM)
     params = replace(settings.params, sync=sync, codec="float32")
     return replace(settings, params=params, chunk_size=CHUNK_SIZE)

@@ -7,11 +7,11 @@ from typing import Any
 
 import numpy as np
 
-from flobc.adapters.memory_stores import MemoryModels, MemorySeals
+from examples.numpy_task import task as numpy_task
+from flobc.adapters.memory_stores import MemorySeals
 from flobc.errors import RemoteProtocolError
 from flobc.learning.task_api.train_settings import TrainSettings, encode_train_settings
 from flobc.node.chain_followers import Environment, Follower
-from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, make_update
 from flobc.node.seeds import Durations
 from flobc.node.trainer import TrainerContext, TrainerNode, TrainerSpec
@@ -33,6 +33,7 @@ from flobc.protocol.messages import (
 )
 from flobc.protocol.params import ChainParams
 from tests.support.dialogue import Chain, build_params
+from tests.support.learners import bind, build_training_engine
 
 MODEL = ModelSpec(
     (
@@ -99,7 +100,7 @@ class MaskedChain(Chain):
         self.payloads: dict[bytes, Payload] = {}
         self.plain: dict[bytes, np.ndarray] = {}
         self.scale = 0.5
-        self._engine = LearningEngine(None, self.genesis, MemoryModels(), lambda _: None)
+        self._engine = build_training_engine(self.genesis)
         self._random = np.random.default_rng(0)
         self.trainer_processes = [self._start_trainer(index) for index in range(trainers)]
         self.validator_processes = [self._start_validator(index) for index in range(validators)]
@@ -126,7 +127,7 @@ class MaskedChain(Chain):
         process.node = TrainerNode(
             process.environment,
             TrainerContext(self._engine, 0),
-            TrainerSpec(index, process.identity, range(100 * (index + 1))),
+            TrainerSpec(index, process.identity, bind(numpy_task, range(100 * (index + 1)))),
             publish,
             add_training=train,
             on_clipped=process.clipped.append,

@@ -19,7 +19,7 @@ from flobc.preparation.held_out import hold_out
 
 def select_test(task: Task, shards: Shards) -> Examples:
     """Return the examples on which a run tests, which are no copies of training examples."""
-    return shards.test if shards.splits is None else hold_out(None, task, shards.splits).splits.test
+    return hold_out(None, task, shards.splits).splits.test
 
 
 def average_plainly(task: Task, settings: ResolvedSettings) -> Evaluation:

@@ -20,9 +20,11 @@ from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.model_history import ModelHistory
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.learning.frameworks.thread_limits import prepare_worker
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.model_spec import build_step_coding
 from flobc.learning.tasks import get_task
 from flobc.node.batched_training import BatchedTraining
+from flobc.node.certified_models import CertifiedModels
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.light_follower import LightFollower
 from flobc.node.model_download import ModelUpdater
@@ -33,8 +35,8 @@ from flobc.node.trainer import TrainerContext, TrainerSpec
 from flobc.node.validator_jobs import LocalScorer
 from flobc.ports.stores import ReadingStores
 from flobc.ports.telemetry import NO_TRACES, Meter, Tracer
-from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
+from flobc.preparation.node_learners import open_learners
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import get_chain_id
@@ -53,6 +55,7 @@ from flobc_trainer.monitors import TrainerMonitors
 from flobc_trainer.service import Pace, TrainerHost, build_model_store, list_keys_to_follow
 from flobc_trainer.update_spool import TrainerStorage, restore_last_headers
 from flobc_validator.service import ServiceParts, ValidatorService
+from tests.support.learners import bind, build_training_engine
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.memory_stores import LedgerModels, MemoryCheckpoints, MemoryModelIndex, MemoryStates, MemorySteps
 from tests.support.memory_topics import MemoryBroker
@@ -128,13 +131,14 @@ class ServiceSimulation:
         self.settings = settings
         self.directory = directory
         self.task = get_task(settings.task)
-        self.prepared = prepare_chain(settings, self.task)
+        self.prepared = prepare_chain(settings, as_workload(self.task))
         self.chain = ServiceChain(self.prepared.genesis)
         if is_study:
             self.prepared, self.chain = start_study(self.prepared)
         self.genesis = self.prepared.genesis
 
-        self.shards = build_shards(settings, self.task)
+        self.learners = open_learners(settings, self.prepared.workload)
+        self.shards = self.learners.shards
         self.identities = list(self.prepared.trainers)
         self.trainer_shards = list(self.shards.trainers)
         self.joins: dict[int, Join | None] = {}
@@ -242,7 +246,11 @@ class ServiceSimulation:
         reading = self.open_reading_stores(index)
         reader = PayloadReader(self.genesis, [identity], stores=reading)
         engine = LearningEngine(
-            self.task, self.genesis, models, payloads.get, reader=reader, steps=self._validator_steps[index]
+            self.genesis,
+            CertifiedModels(models, 1 << 27),
+            payloads.get,
+            reader=reader,
+            steps=self._validator_steps[index],
         )
         public = PublicDirections(engine, MemoryModels(), identity)
 
@@ -254,7 +262,7 @@ class ServiceSimulation:
         return ServiceParts(
             chain=self.chain,
             identity=identity,
-            scorer=LocalScorer(engine, self.shards.validators[index], public, self.shards.common_examples),
+            scorer=LocalScorer(engine, self.learners.validators[index], public, self.shards.common_examples),
             payloads=payloads,
             seals=self.validator_seals[index],
             caches=engine,
@@ -315,7 +323,9 @@ class ServiceSimulation:
         """Start a process of these trainers. With another ``seed``, their trainings differ from earlier ones."""
         ledger = MemoryLedgerPeer(self.genesis, self.blocks, self.states, self.open_models(), self.steps)
         specs = [
-            TrainerSpec(index, self.identities[index], self.trainer_shards[index], join=self.joins.get(index))
+            TrainerSpec(
+                index, self.identities[index], bind(self.task, self.trainer_shards[index]), join=self.joins.get(index)
+            )
             for index in indices
         ]
 
@@ -329,9 +339,10 @@ class ServiceSimulation:
             monitors = TrainerMonitors(HealthIssues(loop.metrics), loop.scheduler)
             updater = ModelUpdater(self.genesis, ledger, on_fetch=lambda form, _: self.fetched.update([form]))
             models = build_model_store(updater, follower, loop, monitors.on_fetch)
-            engine = LearningEngine(self.task, self.genesis, models, lambda _: None)
+            engine = build_training_engine(self.genesis, models)
             host = TrainerHost(
                 self.chain,
+                self.prepared.workload,
                 TrainerContext(engine, self.settings.seed + seed),
                 updates,
                 follower,

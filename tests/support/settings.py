@@ -6,6 +6,7 @@ from typing import Any
 
 from flobc.config.parameters import read_values
 from flobc.config.run_parameters import Purpose, ResolvedSettings
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.task import Task
 from flobc.learning.tasks import get_task
 from flobc.preparation.resolve import resolve
@@ -45,5 +46,9 @@ def run_exactly(
 ) -> RunResult:
     """Run with exactly these settings."""
     return run_chain(
-        settings, task or get_task(settings.task), is_task_named=task is None, directory=directory, **options
+        settings,
+        as_workload(task or get_task(settings.task)),
+        is_task_named=task is None,
+        directory=directory,
+        **options,
     )

@@ -3,6 +3,7 @@
 from typing import Any
 
 from examples.numpy_task import task as numpy_task
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.task import Task
 from flobc.research.simulation.run_result import RunResult
 from flobc.research.simulation.runner import run_chain
@@ -13,9 +14,9 @@ TINY = "run: {trainers: 4, validators: 4, rounds: 3, sync: bsp, encryption: fals
 
 def simulate_text(text: str, *, task: Task | None = numpy_task, workers: int = 2, **options: Any) -> RunResult:
     """Run the scenario that a text describes, and verify its chain."""
-    simulation = read_simulation("simulation.yaml", text, {"workers": workers}, task=task)
+    simulation = read_simulation("simulation.yaml", text, {"workers": workers}, workload=task and as_workload(task))
     result = run_chain(
-        simulation.settings, simulation.task, is_task_named=task is None, simulation=simulation, **options
+        simulation.settings, simulation.workload, is_task_named=task is None, simulation=simulation, **options
     )
     result.verify(full=False)
     return result

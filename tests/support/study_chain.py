@@ -6,9 +6,10 @@ from pathlib import Path
 from flobc.chain.export import export_chain
 from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import Observer
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.common_examples import encode_common_examples
-from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import PreparedChain, prepare_chain
+from flobc.preparation.node_learners import open_learners
 from flobc.preparation.resolve import resolve
 from flobc.protocol.identity import Identity
 from flobc.research.simulation.engine import EngineDeps, SimulationEngine
@@ -45,10 +46,10 @@ def start_study(seeded: PreparedChain, **changes) -> tuple[PreparedChain, Servic
 def export_study(out: Path, height: int = ROUNDS, task=None, request=None, **changes) -> ServiceChain:
     """Train a study up to ``height``, and export its chain. ``changes`` are those of the proposal."""
     request = {"trainers": 3, "validators": 3, "min_updates": 3, "sync": "bsp", **(request or {})}
-    settings, task = resolve(request, task or build_task())
+    settings, task = resolve(request, as_workload(task or build_task()))
     prepared, chain = start_study(prepare_chain(settings, task), **changes)
     with open_stores(None, settings, prepared) as stores:
-        parts = EngineDeps(prepared, build_shards(settings, task), stores, Observer(), 1, None)
+        parts = EngineDeps(prepared, open_learners(settings, task), stores, Observer(), 1, None)
         engine = SimulationEngine(settings, parts)
         try:
             engine.run(height)

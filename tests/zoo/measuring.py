@@ -22,6 +22,7 @@ from flobc.learning.frameworks.pytorch.batches import load_batch
 from flobc.learning.frameworks.pytorch.library_losses import build_objective
 from flobc.learning.frameworks.pytorch.model_factory import find_dtype
 from flobc.learning.frameworks.pytorch.task import TorchTask
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.task import Evaluation, Task
 from flobc.model_export.export import export_model
 from flobc.preparation.data_shards import build_shards
@@ -92,7 +93,7 @@ def require_export(architecture: Architecture, directory: Path) -> None:
     result = run(build_settings(architecture), rounds=2, task=task, directory=directory / "run")
     reader = open_chain(directory / "run")
     assert verify_chain(reader, full=True).recomputed == (1, 2)
-    export_model(reader, directory / "model.safetensors", task=task)
+    export_model(reader, directory / "model.safetensors", workload=as_workload(task))
     if isinstance(task, TorchTask):
         actual = _evaluate_file(task, result.prepared.settings, directory / "model.safetensors")
         last = result.tests[2]

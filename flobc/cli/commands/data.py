@@ -40,7 +40,8 @@ from flobc.learning.data.table_encoding import TableEncoding, read_encoding
 from flobc.learning.data.table_splitting import split_table
 from flobc.learning.data.task_uri import CHAT_FILE
 from flobc.learning.task_api.task import DataSource, Examples
-from flobc.learning.tasks import get_task
+from flobc.learning.tasks.registry import get_workload
+from flobc.preparation.data_shards import require_rows
 
 
 @click.group(cls=Group)
@@ -228,7 +229,7 @@ def read_source(source: str, label: str, data_dir: Path | None) -> Examples:
     path = expand_path(source)
     if path.suffix == ".npz" or path.exists():
         return read_examples(path, label)
-    return get_task(source).load(DataSource(data_dir or get_data_directory())).train
+    return require_rows(get_workload(source), "this command").load(DataSource(data_dir or get_data_directory())).train
 
 
 @data.command(example="data fetch mnist")

@@ -9,7 +9,8 @@ from flobc.cli.click_extensions import Group
 from flobc.cli.examples import EXAMPLES
 from flobc.cli.output import Console
 from flobc.config.parameters import PARAMETERS
-from flobc.learning.tasks import get_task, shipped_names
+from flobc.learning.tasks import shipped_names
+from flobc.learning.tasks.registry import get_workload
 from flobc.learning.user_code.plugins import ATTACK_GROUP, RULE_GROUP, list_installed
 from flobc.preparation.presets import PRESETS
 from flobc.preparation.resolve import list_preset_values
@@ -27,7 +28,7 @@ def tasks(console: Console) -> None:
     """List the shipped tasks with their sizes and training settings."""
     data = []
     rows = []
-    for task in map(get_task, shipped_names()):
+    for task in map(get_workload, shipped_names()):
         size = task.model_info().size
         training = task.default_settings
         data.append({"name": task.name, "parameters": size, "training": dataclasses.asdict(training)})

@@ -41,16 +41,12 @@ from flobc.config.value_types import ValueType, path, whole
 from flobc.errors import DataError, TransientError, UsageError
 from flobc.host.documents import read_document
 from flobc.learning.data.task_uri import PREFIX, parse_data_name
-from flobc.learning.task_api.capabilities import (
-    DataDependentTask,
-    ExplainedTask,
-    ExportableTask,
-    PartitionedTask,
-    has_capability,
-)
+from flobc.learning.learners.port import DataPlan, Learners, Workload, measure_site
+from flobc.learning.learners.shards import Shards
+from flobc.learning.task_api.calls import get_encoding, has_encoding
 from flobc.learning.task_api.model_files import CONSTANT_PREFIX
-from flobc.learning.task_api.task import DataSource, Splits, Task
-from flobc.learning.tasks.registry import get_agreed_task
+from flobc.learning.task_api.task import DataSource, Splits, Vector
+from flobc.learning.tasks.registry import get_agreed_workload
 from flobc.model_export.card import NO_TEST_SET
 from flobc.model_export.export import export_folder, export_model
 from flobc.model_export.proof import read_folder_blocks, require_unchanged
@@ -133,23 +129,23 @@ def export(
 
     # If the run's stored encoding is the model's only frozen tensor, a single file can be written without the task.
     encoding = find_encoding_for_export(location.path, reader.genesis.model) if is_single_file else None
-    task: Task | None = None
+    workload: Workload | None = None
     splits: Splits | str = NO_TEST_SET
     if encoding is None:
-        task, splits = load_task_and_data(
+        workload, splits = load_task_and_data(
             reader.genesis, location.path, task_name, console, with_test=not is_single_file
         )
     if not reveal_persons:
-        _require_no_persons(reader, location.path, task, encoding)
+        _require_no_persons(reader, location.path, workload, encoding)
 
     if is_single_file:
-        manifest = export_model(reader, out, model_height, force=force, task=task, encoding=encoding)
+        manifest = export_model(reader, out, model_height, force=force, workload=workload, encoding=encoding)
     else:
         manifest = export_folder(
             reader,
             out,
             model_height,
-            task,
+            workload,
             key=sign,
             splits=splits,
             sites=load_sites(location.path),
@@ -162,11 +158,11 @@ def export(
 
 
 def _require_no_persons(
-    reader: ChainReader, root: Path | None, task: Task | None, encoding: Mapping[str, Any] | None
+    reader: ChainReader, root: Path | None, workload: Workload | None, encoding: Mapping[str, Any] | None
 ) -> None:
     """Check the encoding that an export would hold. That of a study was checked when its sites consented."""
-    if task is not None and has_capability(task, ExplainedTask):
-        encoding = task.get_encoding()
+    if workload is not None:
+        encoding = get_encoding(workload.row_task) or encoding
     if encoding is not None and reader.study_proof is None:
         source = read_source(root) or DataSource(get_data_directory())
         require_no_persons(reader.genesis.task, encoding, source.directory)
@@ -237,7 +233,7 @@ def read_source(root: Path | None) -> DataSource | None:
 
 def load_task_and_data(
     genesis: Genesis, root: Path | None, task_name: str | None, console: Console, *, with_test: bool
-) -> tuple[Task | None, Splits | str]:
+) -> tuple[Workload | None, Splits | str]:
     """Return the chain's task, which provides the frozen tensors, and the data for the model's card.
 
     Args:
@@ -257,16 +253,15 @@ def load_task_and_data(
     source = read_source(root)
     try:
         require_named_task(genesis, root, task_name)
-        task = _get_chain_task(genesis, root if source else None)
-        if has_capability(task, DataDependentTask):
-            task.describe_with(source or DataSource(get_data_directory()))
+        workload = _get_chain_workload(genesis, root if source else None)
+        workload.describe_with(source or DataSource(get_data_directory()))
 
-        if task.name == genesis.name:
+        if workload.name == genesis.name:
             # Load the data before checking the model. Otherwise the task would load it twice.
-            splits = _load_held_out(root, task, source) if with_test and root and source else NO_TEST_SET
-            _require_model_info(task)
-            return task, splits
-        failure_reason = f"the task {genesis.task} is called {task.name} here, but {genesis.name} on the chain"
+            splits = _load_held_out(root, workload, source) if with_test and root and source else NO_TEST_SET
+            _require_model_info(workload)
+            return workload, splits
+        failure_reason = f"the task {genesis.task} is called {workload.name} here, but {genesis.name} on the chain"
     except (UsageError, ImportError) as error:
         failure_reason = str(error)
 
@@ -284,35 +279,35 @@ def load_task_and_data(
     return None, "the chain's task was not available"
 
 
-def _get_chain_task(genesis: Genesis, run: Path | None) -> Task:
+def _get_chain_workload(genesis: Genesis, run: Path | None) -> Workload:
     """Return a chain's task. That of a ``run`` on this machine reads and divides its data as the run does."""
     copy = None if run is None else run / CODE
-    task = get_agreed_task(genesis.task, genesis.code, is_own=run is not None, model=genesis.model, copy=copy)
-    restore_encoding(run, task)
-    return task
+    workload = get_agreed_workload(genesis.task, genesis.code, is_own=run is not None, model=genesis.model, copy=copy)
+    restore_encoding(run, workload.row_task)
+    return workload
 
 
-def _load_held_out(root: Path, task: Task, source: DataSource) -> Splits | str:
+def _load_held_out(root: Path, workload: Workload, source: DataSource) -> Splits | str:
     """Return a run's data with the test examples on which it has not trained, or else the reason why it has none.
 
     The reason is published in the model's card, so it names no files.
     """
-    if has_capability(task, PartitionedTask):
+    if workload.row_task is None:
         return "the task divides its data itself"
     try:
-        held_out = find_test_set(root, task, task.load(source))
+        held_out = find_test_set(root, workload.row_task, workload.row_task.load(source))
     except DataError, UsageError:
         return "the run's data was missing or could not be read"
     return held_out.reason or held_out.splits
 
 
-def _require_model_info(task: Task) -> None:
+def _require_model_info(workload: Workload) -> None:
     """Check that the task can provide its tensors."""
     try:
-        task.model_info()
+        workload.model_info()
     except DataError:
         # Such a task takes the kinds of its tensors from the genesis, so it needs no party's data.
-        if has_capability(task, ExplainedTask) or not has_capability(task, ExportableTask):
+        if has_encoding(workload.row_task) or workload.exporter is None:
             raise
 
 
@@ -358,16 +353,19 @@ def evaluate(
 
     reader = attach_decryption_keys(location.open_for_command(), key_file, secrets)
     model_height = choose_height(reader, height, root, console)
-    task, source = _load_task_and_source(reader.genesis, root, task_name, data_dir)
+    workload, source = _load_task_and_source(reader.genesis, root, task_name, data_dir)
 
     if data is not None:
-        _evaluate_on_own_data(reader, model_height, task, data, partition_by=partition_by or "", console=console)
+        _evaluate_on_own_data(reader, model_height, workload, data, partition_by=partition_by or "", console=console)
         return
 
-    splits = _load_splits(reader.genesis, task, source)
-    if not has_capability(task, PartitionedTask):
-        splits = _require_test_set(root, task, splits, is_other_data=_is_other_data(root, data_dir))
-    print_results(measure_chain(reader, model_height, task, splits), notes=[], console=console)
+    learners = workload.open(DataPlan(source, max(1, len(reader.genesis.trainers))))
+    if learners.shards is not None:
+        is_other_data = _is_other_data(root, data_dir)
+        learners = learners.with_splits(_require_test_set(root, learners.shards, is_other_data=is_other_data))
+
+    validate_same_model(workload, reader.genesis)
+    print_results(_measure(learners, read_model(reader, model_height)), notes=[], console=console)
 
 
 def _is_other_data(root: Path | None, data_dir: Path | None) -> bool:
@@ -375,12 +373,12 @@ def _is_other_data(root: Path | None, data_dir: Path | None) -> bool:
     return data_dir is not None and (run_directory is None or data_dir.resolve() != run_directory.resolve())
 
 
-def _require_test_set(root: Path | None, task: Task, splits: Splits, *, is_other_data: bool) -> Splits:
+def _require_test_set(root: Path | None, shards: Shards, *, is_other_data: bool) -> Splits:
     """Return the data with the test examples on which the model has not trained, or raise UsageError if it has none."""
-    held_out = find_test_set(root, task, splits)
+    held_out = find_test_set(root, shards.task, shards.splits)
     if held_out.reason and is_other_data:
         # The user has named other data, so a difference from the run's says nothing.
-        held_out = find_test_set(None, task, splits)
+        held_out = find_test_set(None, shards.task, shards.splits)
     if held_out.reason:
         raise UsageError(f"The model cannot be tested, because {held_out.reason}; name new data with --data-dir.")
     return held_out.splits
@@ -388,7 +386,7 @@ def _require_test_set(root: Path | None, task: Task, splits: Splits, *, is_other
 
 def _load_task_and_source(
     genesis: Genesis, root: Path | None, task_name: str | None, data_dir: Path | None
-) -> tuple[Task, DataSource]:
+) -> tuple[Workload, DataSource]:
     """Return a chain's task, and the source from which the task loads its data.
 
     Args:
@@ -402,14 +400,13 @@ def _load_task_and_source(
     source = DataSource(data_dir or default_source.directory, default_source.seed)
 
     require_named_task(genesis, root, task_name)
-    task = _get_chain_task(genesis, root if run_source else None)
-    if has_capability(task, DataDependentTask):
-        task.describe_with(source)
-    return task, source
+    workload = _get_chain_workload(genesis, root if run_source else None)
+    workload.describe_with(source)
+    return workload, source
 
 
 def _evaluate_on_own_data(
-    reader: ChainReader, height: int | None, task: Task, data: Path, *, partition_by: str, console: Console
+    reader: ChainReader, height: int | None, workload: Workload, data: Path, *, partition_by: str, console: Console
 ) -> None:
     """Export a chain's model to a temporary folder, measure it on the user's ``data``, and print the results.
 
@@ -417,18 +414,21 @@ def _evaluate_on_own_data(
     """
     from flobc.learning.tasks.evaluate import evaluate_export  # noqa: PLC0415 - loads torch
 
-    if not has_capability(task, ExplainedTask):
-        raise UsageError(f"The task {task.name} reads its data with its own code; use --data-dir instead of --data.")
+    encoding = get_encoding(workload.row_task)
+    if encoding is None:
+        raise UsageError(
+            f"The task {workload.name} reads its data with its own code; use --data-dir instead of --data."
+        )
 
     with tempfile.TemporaryDirectory() as folder:
         # A fine-tuned model is exported as a folder. A single file would not find a base model that is beside the data.
-        is_fine_tuned = bool(task.get_encoding().get("tune"))
+        is_fine_tuned = bool(encoding.get("tune"))
         if is_fine_tuned:
             export_path = Path(folder, "model")
-            export_folder(reader, export_path, height, task)
+            export_folder(reader, export_path, height, workload)
         else:
             export_path = Path(folder, "model.safetensors")
-            export_model(reader, export_path, height, task=task)
+            export_model(reader, export_path, height, workload=workload)
 
         model_height = reader.height if height is None else height
         block = None if model_height == 0 else reader.block(model_height)  # the first model has no block
@@ -468,22 +468,14 @@ def _read_training(export: Path, block: Block | None = None) -> Training | None:
         return None
 
 
-def _load_splits(genesis: Genesis, task: Task, source: DataSource) -> Splits:
-    if has_capability(task, PartitionedTask):
-        return task.load_partitions(source, max(1, len(genesis.trainers)))
-    return task.load(source)
-
-
-def measure_chain(reader: ChainReader, height: int | None, task: Task, splits: Splits) -> list[dict[str, Any]]:
-    """Return the results of a certified model on the task's test set.
-
-    Raises:
-        UsageError: If the task has another model than the chain.
-    """
+def _measure(learners: Learners, vector: Vector) -> list[dict[str, Any]]:
+    """Return a model's results on the whole test set, and at each site that the examples name."""
     from flobc.learning.data.site_results import measure_all  # noqa: PLC0415 - as above
 
-    validate_same_model(task, reader.genesis)
-    return measure_all(task, read_model(reader, height), splits.test, splits.test_groups)
+    shards = learners.shards
+    if shards is None:
+        return [measure_site("all", learners.test, vector)]
+    return measure_all(shards.task, vector, shards.test, shards.test_groups)
 
 
 def print_results(

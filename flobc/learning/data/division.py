@@ -8,7 +8,7 @@ import hashlib
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeIs
 
 import numpy as np
 import numpy.typing as npt
@@ -16,6 +16,7 @@ import numpy.typing as npt
 from flobc.errors import DataError
 from flobc.learning.data.partitioning import find_classes, split_stratified
 from flobc.learning.data.repeated_ids import find_representatives
+from flobc.learning.task_api.capabilities import has_members
 from flobc.learning.task_api.task import Examples, Indices
 
 Names = npt.NDArray[np.str_]
@@ -63,6 +64,11 @@ class DividingTask(Protocol):
 
     def expect_encoding(self, digest: bytes) -> None:
         """Derive the encoding and the division of FLoBC 3.0, if only that gives a chain's tensor ``encoding``."""
+
+
+def has_division(task: object) -> TypeIs[DividingTask]:
+    """Return whether ``task`` knows the persons of its data, as a no-code task does."""
+    return has_members(task, DividingTask)
 
 
 def divide(labels: npt.NDArray[Any], groups: Names | None = None, given: Names | None = None) -> list[Indices]:

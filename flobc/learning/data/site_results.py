@@ -10,10 +10,10 @@ import numpy.typing as npt
 
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.disclosure import FEWEST_PERSONS
-from flobc.learning.data.division import TEST, DividingTask
+from flobc.learning.data.division import TEST, has_division
 from flobc.learning.data.partitioning import list_members
 from flobc.learning.task_api.calls import is_stateful, measure
-from flobc.learning.task_api.capabilities import PartitionedTask, SegmentingTask, has_capability, has_members
+from flobc.learning.task_api.capabilities import SegmentingTask, has_capability
 from flobc.learning.task_api.task import Examples, Indices, Splits, Task, TrainSettings, Vector
 
 ALONE_FACTOR = 3
@@ -81,7 +81,7 @@ def measure_sites(
 
 
 def omit_small_sites(
-    rows: Sequence[dict[str, Any]], task: Task, sites: npt.NDArray[np.str_] | None
+    rows: Sequence[dict[str, Any]], task: Task | None, sites: npt.NDArray[np.str_] | None
 ) -> list[dict[str, Any]]:
     """Return the rows of :func:`measure_sites` that may be handed on: those of sites with enough tested persons.
 
@@ -93,7 +93,7 @@ def omit_small_sites(
         sites: The site of each test example, of shape (N,).
     """
     sizes = {row["site"]: row["examples"] for row in rows}
-    persons = task.get_division().persons if has_members(task, DividingTask) else ()
+    persons = task.get_division().persons if has_division(task) else ()
     if persons and sites is not None:
         sizes = {site: len(np.unique(persons[TEST][sites == site])) for site in sizes}
 
@@ -111,10 +111,10 @@ def withhold_rankings(
 
     With one event, the AUC is the rank of that person's risk. Loss and accuracy are means over all persons, and stay.
     """
-    labels = _find_outcomes(task, test)
+    labels = _find_outcomes(test)
     if labels is None:
         return list(rows)
-    persons = task.get_division().persons if has_members(task, DividingTask) else ()
+    persons = task.get_division().persons if has_division(task) else ()
     tested = persons[TEST] if persons else np.arange(len(labels))
 
     def withhold(row: dict[str, Any]) -> dict[str, Any]:
@@ -126,10 +126,8 @@ def withhold_rankings(
     return list(map(withhold, rows))
 
 
-def _find_outcomes(task: Task, test: Examples) -> npt.NDArray[Any] | None:
+def _find_outcomes(test: Examples) -> npt.NDArray[Any] | None:
     """Return the labels of a test set if each is 0 or 1, and otherwise None."""
-    if has_capability(task, PartitionedTask):
-        return None
     try:
         if np.ndim(test[:1].labels) != 1:  # masks are not read, because they may not fit the memory
             return None
@@ -137,21 +135,6 @@ def _find_outcomes(task: Task, test: Examples) -> npt.NDArray[Any] | None:
     except DataError:  # such as boxes, which make no array
         return None
     return labels if labels.dtype.kind in "iub" and np.isin(labels, (0, 1)).all() else None
-
-
-def measure_scripts(task: Task, vector: Vector, nodes: Examples) -> list[dict[str, Any]]:
-    """Return the rows of :func:`measure_sites` for a script.
-
-    Args:
-        task: The script's task.
-        vector: The model, of shape (D,).
-        nodes: The task's examples, each of which stands for one site.
-    """
-    sites = (nodes[index : index + 1] for index in range(len(nodes)))
-    return [
-        {"site": f"trainer-{index}", "examples": task.evaluate(vector, site).examples, **measure(task, vector, site)}
-        for index, site in enumerate(sites)
-    ]
 
 
 def segment_samples(

@@ -1,21 +1,20 @@
 """Call a task in the best way that it offers: with a capability if it has it, and otherwise with its basic methods."""
 
-import math
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from typing import TypeGuard
+from collections.abc import Mapping, Sequence
+from typing import Any, TypeGuard
 
 from flobc.learning.task_api.capabilities import (
     BatchedTask,
     ChainMetricTask,
-    FeedbackTask,
+    ExplainedTask,
+    FileReadingTask,
     JudgingTask,
     MeasuringTask,
-    ProcessTask,
+    PredictingTask,
     StatefulTask,
     has_capability,
 )
-from flobc.learning.task_api.task import Evaluation, Examples, Task, TrainResult, TrainSettings, Vector
+from flobc.learning.task_api.task import Evaluation, Examples, Outcomes, Task, Vector
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
 
 
@@ -77,34 +76,6 @@ def is_stateful(task: Task) -> TypeGuard[StatefulTask]:
     return has_capability(task, StatefulTask)
 
 
-def prefers_many(task: Task, examples: Examples) -> bool:
-    """Return whether ``task`` is faster when it trains several models at once than one by one."""
-    return has_train_many(task) and task.prefers_many(examples)
-
-
-def train_many(
-    task: Task, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]
-) -> list[TrainResult]:
-    """Train each vector on its own shard, all at once if the task can do that.
-
-    Args:
-        task: Any task. One without a usable ``train_many`` trains the models one by one.
-        vectors: The M models to start from, float32 of shape (D,) each.
-        shards: The examples of each model.
-        settings: How long to train, and with which optimizer. All models share them.
-        seeds: The seed of each training.
-
-    Returns:
-        The M results, in the order of ``vectors``.
-    """
-    if has_train_many(task):
-        return task.train_many(vectors, shards, settings, seeds)
-    return [
-        task.train(vector, examples, settings, seed)
-        for vector, examples, seed in zip(vectors, shards, seeds, strict=True)
-    ]
-
-
 def evaluate_many(task: Task, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
     """Score each vector on the same examples, all at once if the task can do that.
 
@@ -159,9 +130,8 @@ def evaluate_with_metric(task: Task, vector: Vector, examples: Examples, name: s
     if has_capability(task, ChainMetricTask) and not is_replaced(type(task), "evaluate", "evaluate_with_metric"):
         return task.evaluate_with_metric(vector, examples, name)
 
-    evaluation = evaluate_many(task, [vector], examples)[0]
-    value = evaluation.accuracy if name == ACCURACY.name else math.nan
-    return evaluation, value
+    evaluation = task.evaluate(vector, examples)
+    return evaluation, evaluation.get_metric(name)
 
 
 def measure(task: Task, vector: Vector, examples: Examples) -> dict[str, float]:
@@ -177,49 +147,29 @@ def measure(task: Task, vector: Vector, examples: Examples) -> dict[str, float]:
     """
     if has_capability(task, MeasuringTask) and not is_replaced(type(task), "evaluate", "measure"):
         return dict(task.measure(vector, examples))
-
-    evaluation = task.evaluate(vector, examples)
-    results = {"loss": evaluation.loss}
-    if not math.isnan(evaluation.accuracy):
-        results["accuracy"] = evaluation.accuracy
-    return results
+    return task.evaluate(vector, examples).list_metrics()
 
 
-def describe_missing_feedback(task: object) -> str | None:
-    """Return a warning if services would not give ``task`` the evaluation results that it uses."""
-    receiver = task.get_feedback_receiver() if has_capability(task, FeedbackTask) else None
-    if receiver is None:
-        return None
-    return (
-        f"With separate services, {receiver} gets no evaluation results, because no service has all trainers' "
-        "data. Whatever it derives from them keeps its first value; only flobc run provides them."
-    )
+def predict_outcomes(task: Task, vector: Vector, examples: Examples) -> Outcomes | None:
+    """Return each example's predicted and observed outcome, or None if the task gives none."""
+    return task.predict_outcomes(vector, examples) if has_capability(task, PredictingTask) else None
 
 
-def assign_node(task: Task, role: str, index: int, launcher: str) -> None:
-    """Tell a task with processes which node this is.
-
-    Args:
-        task: Any task. Only a ``ProcessTask`` is affected.
-        role: ``trainer`` or ``validator``.
-        index: The number of the node's partition of the data, from 0.
-        launcher: The command with which the site starts the task's processes, or an empty text for plain Python.
-    """
-    if has_capability(task, ProcessTask):
-        task.assign_node(role, index, launcher)
+def get_encoding(task: Task | None) -> Mapping[str, Any] | None:
+    """Return how a no-code task encodes its data, or None for any other."""
+    return task.get_encoding() if has_encoding(task) else None
 
 
-def assign_all_nodes(task: Task) -> None:
-    """Tell a task with processes that this process runs all nodes."""
-    if has_capability(task, ProcessTask):
-        task.assign_all_nodes()
+def has_encoding(task: Task | None) -> TypeGuard[ExplainedTask]:
+    """Return whether ``task`` is a no-code task, which decides itself how to read its data."""
+    return has_capability(task, ExplainedTask)
 
 
-@contextmanager
-def closing_task(task: Task) -> Iterator[None]:
-    """Context manager: stop the task's processes afterwards, so that they free their devices."""
-    try:
-        yield
-    finally:
-        if has_capability(task, ProcessTask):
-            task.stop_processes()
+def can_read_files(task: Task) -> TypeGuard[FileReadingTask]:
+    """Return whether ``task`` can read further examples in the format of its data."""
+    return has_capability(task, FileReadingTask)
+
+
+def has_public_data(task: object) -> bool:
+    """Return whether a task is a shipped one with public data. A subclass is not, because it may load other data."""
+    return vars(type(task)).get("has_public_data") is True

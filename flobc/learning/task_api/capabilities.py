@@ -10,7 +10,7 @@ Only the Protocols that ``flobc`` exports are public. The others connect our own
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Literal, Protocol, TypeIs, get_protocol_members
+from typing import Any, Protocol, TypeIs, get_protocol_members
 
 import numpy as np
 import numpy.typing as npt
@@ -21,6 +21,7 @@ from flobc.learning.task_api.task import (
     Evaluation,
     Examples,
     Features,
+    Outcomes,
     Splits,
     TrainResult,
     TrainSettings,
@@ -101,48 +102,6 @@ class PartitionedTask(Protocol):
         Returns:
             One example per partition in ``train`` and in ``validation``. ``test`` may have any examples.
         """
-
-
-class ProcessTask(Protocol):
-    """A partitioned task that keeps a process running for each node, as a script does.
-
-    Its ``train`` is not a pure function: each call with a trainer's shard continues that trainer's loop.
-    """
-
-    def assign_node(self, role: str, index: int, launcher: str) -> None:
-        """Say that this process is a service, which runs only one node.
-
-        Args:
-            role: ``trainer`` or ``validator``.
-            index: The number of the node's partition of the data, from 0.
-            launcher: The command with which its site starts processes, or an empty text for plain Python.
-        """
-
-    def assign_all_nodes(self) -> None:
-        """Say that this process runs all nodes. Otherwise ``initial_vector`` must not depend on a site's data."""
-
-    def count_training(self) -> int:
-        """Return the number of training examples of the assigned node's site."""
-
-    def has_finished(self, shard: Examples) -> bool:
-        """Return whether a trainer's loop has ended. Its ``train`` then raises NotFoundError. This must not wait.
-
-        Args:
-            shard: The trainer's example from ``load_partitions``.
-        """
-
-    def finish(self, vector: Vector) -> None:
-        """Give the chain's last model to the trainers' processes, and let them end.
-
-        Args:
-            vector: That model, float32 of shape (D,).
-        """
-
-    def list_stopped(self) -> Sequence[str]:
-        """Return a sentence for each process that has lately stopped or is silent. This must not wait for any."""
-
-    def stop_processes(self) -> None:
-        """Stop all processes. A later call starts them again."""
 
 
 class NotingTask(Protocol):
@@ -278,73 +237,6 @@ class StatefulTask(Protocol):
         """
 
 
-class RoundTestingTask(Protocol):
-    """A task whose test depends on the round, or on the states of its trainers."""
-
-    def measure_round(
-        self, vector: Vector, examples: Examples, height: int, states: Sequence[bytes]
-    ) -> dict[str, float]:
-        """Measure the model of one round.
-
-        Args:
-            vector: The model, float32 of shape (D,).
-            examples: The test set.
-            height: The height of the model's block.
-            states: Each trainer's state after the round, in the order of the trainers.
-
-        Returns:
-            ``loss`` and the metrics by name, as ``measure`` does.
-        """
-
-
-class FeedbackTask(Protocol):
-    """A stateful task whose training may depend on the evaluations of earlier rounds, as a learning rate may.
-
-    When a block is certified, a run in one process lets the task evaluate its model, and stores the results before any
-    trainer gets this model. ``feedback`` holds those of the rounds 1, 2 and so on; a round without results has no
-    bytes. No service has the data of all trainers, so services call ``train_with_state``, as the first round does.
-    """
-
-    def get_feedback_receiver(self) -> str | None:
-        """Return what uses the results, for messages to people, or None if the task needs no results."""
-
-    def compute_feedback(self, vector: Vector, feedback: Sequence[bytes], states: Sequence[bytes]) -> bytes:
-        """Evaluate the model of the round after those in ``feedback``.
-
-        Args:
-            vector: That model, float32 of shape (D,).
-            feedback: The results of the earlier rounds.
-            states: Each trainer's state after the round, in the order of the trainers.
-
-        Returns:
-            The results of this round, in any format.
-        """
-
-    def train_with_feedback(
-        self,
-        vector: Vector,
-        examples: Examples,
-        settings: TrainSettings,
-        seed: int,
-        state: bytes,
-        *,
-        feedback: Sequence[bytes],
-    ) -> tuple[TrainResult, bytes]:
-        """Train like ``train_with_state``, with the results of the earlier rounds.
-
-        Args:
-            vector: The model to start from, float32 of shape (D,).
-            examples: The trainer's shard.
-            settings: How long to train, and with which optimizer.
-            seed: The source of all random numbers, as for ``train``.
-            state: What the trainer's previous training returned. It is empty in the first one.
-            feedback: What ``compute_feedback`` returned for the rounds 1, 2 and so on.
-
-        Returns:
-            The result of the training, and the new state.
-        """
-
-
 class JudgingTask(Protocol):
     """A task that can score a model without its running statistics.
 
@@ -399,27 +291,6 @@ class ChainMetricTask(Protocol):
         Raises:
             UsageError: The metric does not fit the task. The validator then reports only the loss.
         """
-
-
-@dataclass(frozen=True, eq=False)
-class Outcomes:
-    """What a model predicts for each example, and what was observed.
-
-    Args:
-        kind: ``classes``, ``number`` or ``survival``.
-        predicted: A logit for each class, (N, C); a number, (N,); or the logarithm of a relative hazard, (N,).
-        observed: Class numbers, (N,); numbers, (N,); or the time and then 1 for an event or 0 if censored, (N, 2).
-
-    Examples:
-        >>> import numpy as np
-        >>> from flobc import Outcomes
-        >>> Outcomes("classes", np.log([[0.9, 0.1], [0.3, 0.7]]), np.array([0, 1])).predicted.shape
-        (2, 2)
-    """
-
-    kind: Literal["classes", "number", "survival"]
-    predicted: npt.NDArray[Any]
-    observed: npt.NDArray[Any]
 
 
 class PredictingTask(Protocol):
@@ -618,13 +489,7 @@ def validate_capabilities(task: object) -> None:
     """Check that a task has each capability completely or not at all.
 
     Raises:
-        UsageError: It has only a part of one, or computes feedback without keeping a state.
+        UsageError: It has only a part of one.
     """
-    task_capabilities = [kind for kind in CAPABILITIES if has_capability(task, kind)]
-    if FeedbackTask in task_capabilities and StatefulTask not in task_capabilities:
-        raise UsageError(f"The task {getattr(task, 'name', '')} computes feedback, but lacks train_with_state; add it.")
-
-
-def has_public_data(task: object) -> bool:
-    """Return whether a task is a shipped one with public data. A subclass is not, because it may load other data."""
-    return vars(type(task)).get("has_public_data") is True
+    for kind in CAPABILITIES:
+        has_capability(task, kind)

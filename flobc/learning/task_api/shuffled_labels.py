@@ -11,7 +11,6 @@ import math
 
 import numpy as np
 
-from flobc.learning.task_api.capabilities import PartitionedTask, has_capability
 from flobc.learning.task_api.task import Examples, Indices, Task, Vector
 
 logger = logging.getLogger(__name__)
@@ -39,7 +38,7 @@ def compare_with_shuffled_labels(task: Task, vector: Vector, test: Examples) -> 
         A warning if the model fits shuffled labels as well as the true ones. Nothing if it has skill, or if this
         test cannot tell.
     """
-    if has_capability(task, PartitionedTask) or len(test) < 2:  # the labels of partitions stay inside the task
+    if len(test) < 2:
         return []
 
     generator = np.random.default_rng(0)

@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from math import prod
+from math import isnan, nan, prod
 from pathlib import Path
-from typing import Any, Protocol, runtime_checkable
+from typing import Any, Literal, Protocol, runtime_checkable
 
 import numpy as np
 import numpy.typing as npt
@@ -31,6 +31,7 @@ from flobc.learning.task_api.dataset_items import (
 from flobc.learning.task_api.dataset_seeds import fix_transforms, restoring_defaults
 from flobc.learning.task_api.lazy_array import LazyArray
 from flobc.learning.task_api.train_settings import TrainSettings as TrainSettings  # noqa: PLC0414 - a part of what a task is
+from flobc.protocol.chain_metric import ACCURACY
 from flobc.protocol.genesis import TensorKind, place_tensors
 
 logger = logging.getLogger(__name__)
@@ -523,6 +524,14 @@ class Evaluation:
     accuracy: float
     examples: int
 
+    def get_metric(self, name: str) -> float:
+        """Return the accuracy if ``name`` means it, and otherwise NaN."""
+        return self.accuracy if name == ACCURACY.name else nan
+
+    def list_metrics(self) -> dict[str, float]:
+        """Return ``loss``, and ``accuracy`` if the task has one."""
+        return {"loss": self.loss} | ({} if isnan(self.accuracy) else {"accuracy": self.accuracy})
+
 
 @dataclass(frozen=True, eq=False)
 class TrainResult:
@@ -540,6 +549,27 @@ class TrainResult:
     examples: int
     loss: float
     steps: int = 1
+
+
+@dataclass(frozen=True, eq=False)
+class Outcomes:
+    """What a model predicts for each example, and what was observed.
+
+    Args:
+        kind: ``classes``, ``number`` or ``survival``.
+        predicted: A logit for each class, (N, C); a number, (N,); or the logarithm of a relative hazard, (N,).
+        observed: Class numbers, (N,); numbers, (N,); or the time and then 1 for an event or 0 if censored, (N, 2).
+
+    Examples:
+        >>> import numpy as np
+        >>> from flobc import Outcomes
+        >>> Outcomes("classes", np.log([[0.9, 0.1], [0.3, 0.7]]), np.array([0, 1])).predicted.shape
+        (2, 2)
+    """
+
+    kind: Literal["classes", "number", "survival"]
+    predicted: npt.NDArray[Any]
+    observed: npt.NDArray[Any]
 
 
 @dataclass(frozen=True)

@@ -3,34 +3,34 @@
 import inspect
 import re
 import sys
+from collections.abc import Callable
+from importlib import import_module as import_library
 from pathlib import Path
 
 from flobc.errors import UsageError
 from flobc.extras import explaining_missing_extras, require_extras
-from flobc.learning.data.division import DividingTask
+from flobc.learning.data.division import has_division
 from flobc.learning.data.task_uri import ENCODING, PREFIX, parse_data_name, validate_paths
+from flobc.learning.learners.port import Workload
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.capabilities import has_members, validate_capabilities
 from flobc.learning.task_api.task import Task, TrainSettings
 from flobc.learning.tasks.synthetic import SyntheticOptions, build_synthetic_task
-from flobc.learning.user_code.importing import (
-    find_code,
-    import_module,
-    import_object,
-    read_source,
-)
+from flobc.learning.user_code.importing import find_code, import_module, import_object, read_source
 from flobc.learning.user_code.plugins import read_arguments
 from flobc.learning.user_code.task_code import validate_same_code, warn_of_other_versions
-from flobc.learning.user_code.task_names import (
-    FLOWER,
-    IMAGE_TASKS,
-    SCRIPT,
-    shipped_names,
-    split_flower_name,
-    split_script_name,
-)
+from flobc.learning.user_code.task_names import FLOWER, IMAGE_TASKS, SCRIPT, shipped_names
 from flobc.protocol.genesis import ModelSpec
 from flobc.text.did_you_mean import suggest
 
+FRAMEWORKS = {
+    FLOWER: "flower.workload",
+    SCRIPT: "script.workload",
+}
+"""By the prefix of a task's name: the module in ``frameworks`` whose ``build_workload`` gets the rest of the name.
+
+Each is imported only when it is named, because its library may take seconds to load.
+"""
 _METHODS = ("model_info", "initial_vector", "load", "train", "evaluate")
 
 
@@ -55,18 +55,9 @@ def _build_synthetic(options: str) -> Task:
     return build_synthetic_task(SyntheticOptions(**read_arguments(options, SyntheticOptions, "synthetic task")), name)
 
 
-def _build_flower(text: str) -> Task:
-    from flobc.learning.frameworks.flower.task import build_flower_task  # noqa: PLC0415 - loads torch
-
-    return build_flower_task(*split_flower_name(text))
-
-
-def _build_script(text: str) -> Task:
-    require_extras("torch")
-    from flobc.learning.frameworks.script.task import ScriptTask  # noqa: PLC0415 - few commands need it
-
-    file, arguments = split_script_name(text)
-    return ScriptTask(Path(file), arguments)
+def _build_framework(name: str, options: str) -> Workload:
+    build: Callable[[str], Workload] = import_library(f"flobc.learning.frameworks.{FRAMEWORKS[name]}").build_workload
+    return build(options)
 
 
 def _build_own(options: str) -> Task:
@@ -79,7 +70,7 @@ def _build_own(options: str) -> Task:
 
 
 @explaining_missing_extras()
-def get_task(text: str) -> Task:
+def get_task(text: str) -> Task | Workload:
     """Return the task that a name means, as ``--task`` does.
 
     Args:
@@ -90,7 +81,8 @@ def get_task(text: str) -> Task:
             ``script:train.py --epochs 3`` is a script that calls ``federate``, with its arguments.
 
     Returns:
-        The task, which has not loaded its data yet.
+        The task, which has not loaded its data yet. A script and a Flower app take no examples, so they have only
+        ``name``, ``model_info`` and ``initial_vector`` of a ``Task``. ``run`` takes them like any other.
 
     Raises:
         UsageError: There is no such task. The message suggests the most similar name.
@@ -105,10 +97,8 @@ def get_task(text: str) -> Task:
         return _build_images(name, rest)
     if name == "synthetic":
         return _build_synthetic(rest)
-    if name == FLOWER:
-        return _build_flower(rest)
-    if name == SCRIPT:
-        return _build_script(rest)
+    if name in FRAMEWORKS:
+        return _build_framework(name, rest)
     if name == PREFIX and ":" in text:
         return _build_own(rest)
 
@@ -124,6 +114,11 @@ def get_task(text: str) -> Task:
         f"Choose one of {', '.join(shipped_names())}, or give your own file, such as mine.py or package.module:object, "
         "or a Flower app, such as flower:PATH."
     )
+
+
+def get_workload(text: str) -> Workload:
+    """Return the workload of the task that a name means; see ``get_task``."""
+    return as_workload(get_task(text))
 
 
 def _names_module(name: str) -> bool:
@@ -174,10 +169,10 @@ def _check_task(candidate: object, path: str) -> Task:
     return candidate
 
 
-def get_agreed_task(
+def get_agreed_workload(
     name: str, digest: bytes, *, is_own: bool = False, model: ModelSpec | None = None, copy: Path | None = None
-) -> Task:
-    """Return the task that a genesis names. Code with another digest is never imported (CHAIN-30).
+) -> Workload:
+    """Return the workload that a genesis names. Code with another digest is never imported (CHAIN-30).
 
     Args:
         name: The task's name in the genesis.
@@ -195,6 +190,6 @@ def get_agreed_task(
     warn_of_other_versions(name)
 
     task = get_task(name)
-    if model is not None and has_members(task, DividingTask):
+    if model is not None and has_division(task):
         task.expect_encoding(next((tensor.digest for tensor in model.tensors if tensor.name == ENCODING), b""))
-    return task
+    return as_workload(task)

@@ -8,11 +8,11 @@ from flobc.config.directories import get_data_directory
 from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import UsageError
 from flobc.learning.data.partitioning import BY_SITE
-from flobc.learning.task_api.capabilities import PartitionedTask, has_capability
-from flobc.learning.tasks.registry import get_agreed_task
+from flobc.learning.tasks.registry import get_agreed_workload
 from flobc.ops.k8s_jobs.release_values import ReleaseValues
 from flobc.ops.release_data import Division
-from flobc.preparation.data_shards import build_training_shards, warn_of_small_shards
+from flobc.preparation.data_shards import warn_of_small_shards
+from flobc.preparation.node_learners import open_trainers
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import get_sizes
 from flobc.research.attacks.attacker_builder import fit_attack
@@ -55,20 +55,20 @@ def divide_data(
         print("this Job has no access to the trainers' data, so only they will check its division")
         return division
 
-    task = get_agreed_task(genesis.task, genesis.code, model=genesis.model)
+    workload = get_agreed_workload(genesis.task, genesis.code, model=genesis.model)
     seed = int(values.fixed["chain.seed"])
     assignment = ShardAssignment(
         index=0, shards=division.shards, partition=settings["partition"], seed=seed, data_directory=get_data_directory()
     )
-    get_shards = cache(partial(build_training_shards, task, assignment))
+    get_learners = cache(partial(open_trainers, workload, assignment))
     for attack in attacks:
-        fit_attack(attack, task, get_shards, 0)  # for the first trainer, only to check that the attack fits the data
+        fit_attack(
+            attack, workload, get_learners, 0
+        )  # for the first trainer, only to check that the attack fits the data
 
-    if has_capability(task, PartitionedTask):  # only its trainers know the sizes of its shards
-        return division
-
-    warn_of_small_shards(get_shards(), genesis)
-    return replace(division, sizes=get_shards().count_examples())
+    shards = get_learners().shards if workload.row_task is not None else None  # else only trainers know their sizes
+    warn_of_small_shards(shards, genesis)
+    return division if shards is None else replace(division, sizes=shards.count_examples())
 
 
 def _list_pod_groups(values: ReleaseValues, previous_division: Division | None) -> list[str]:

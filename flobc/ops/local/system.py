@@ -23,6 +23,7 @@ import logging
 import os
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 
 from flobc.adapters.detached_processes import DetachedProcess, is_port_open
@@ -62,11 +63,10 @@ from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import SHARD_SIZES
 from flobc.errors import FlobcError, UsageError
 from flobc.learning.frameworks.thread_limits import THREADS_VARIABLE, count_training_threads
-from flobc.learning.task_api.calls import describe_missing_feedback
-from flobc.learning.task_api.capabilities import ExplainedTask, PartitionedTask, has_capability
+from flobc.learning.learners.port import Workload, describe_missing_feedback
+from flobc.learning.task_api.calls import has_encoding
 from flobc.learning.task_api.common_examples import FILE_NAME as COMMON_EXAMPLES_DATA_FILE
 from flobc.learning.task_api.common_examples import encode_common_examples
-from flobc.learning.task_api.task import Task
 from flobc.learning.user_code.plugins import ALLOW_VARIABLE
 from flobc.ops.generated_secrets import ensure_password
 from flobc.ops.local.free_ports import find_free_addresses, find_free_port
@@ -81,9 +81,10 @@ from flobc.ops.local.system_secrets import (
     register_system,
 )
 from flobc.ops.polling import wait_until
-from flobc.preparation.data_shards import build_shards, warn_of_small_shards
+from flobc.preparation.data_shards import warn_of_small_shards
 from flobc.preparation.genesis_builder import RequireRoom, list_first_vectors, prepare_chain, state_budget
 from flobc.preparation.member_names import NO_NAMES, GivenNames
+from flobc.preparation.node_learners import open_learners
 from flobc.preparation.resolve import note_codec_reason
 from flobc.preparation.run_sites import list_sites, name_sites
 from flobc.preparation.stored_encoding import record_data
@@ -114,7 +115,7 @@ Say = Callable[[str], None]
 def create_system(
     root: Path,
     settings: ResolvedSettings,
-    task: Task,
+    workload: Workload,
     ledgers: int,
     names: GivenNames = NO_NAMES,
     slowdowns: Sequence[str] = (),
@@ -126,7 +127,7 @@ def create_system(
     Args:
         root: The system's directory, which holds no chain yet.
         settings: The chain's resolved parameters.
-        task: Its model and data.
+        workload: Its model and data.
         ledgers: The number of ledgers. It is 0 if the services may run elsewhere, so that this machine may lack the
             data of a task with code.
         names: The founders' names, where the user gave them.
@@ -150,39 +151,38 @@ def create_system(
 
     # Dividing the data finds the mistakes that `flobc run` refuses, before anything is written.
     needs_data = (
-        ledgers > 0
-        or settings.sizes == SHARD_SIZES
-        or has_capability(task, PartitionedTask)
-        or has_capability(task, ExplainedTask)
+        ledgers > 0 or settings.sizes == SHARD_SIZES or workload.row_task is None or has_encoding(workload.row_task)
     )
-    shards = build_shards(settings, task) if needs_data else None
-    sites = () if shards is None else name_sites(settings, shards)
+    get_learners = partial(open_learners, settings, workload, runs_all_nodes=False)
+    learners = get_learners() if needs_data else None
+    shards = None if learners is None else learners.shards
+    sites = name_sites(settings, shards)
     for index, attack in build_attacks(settings, sites).items():
-        fit_attack(attack, task, lambda: shards or build_shards(settings, task), index)
+        fit_attack(attack, workload, lambda: learners or get_learners(), index)
     choose_slowdowns(slowdowns, settings.trainers, sites)
-    if (warning := describe_missing_feedback(task)) is not None:
+    if (warning := describe_missing_feedback(workload)) is not None:
         logger.warning("%s", warning)
 
     trainers = tuple(ensure_key(root, "trainer", index) for index in range(settings.trainers))
     validators = tuple(ensure_key(root, "validator", index) for index in range(settings.validators))
-    prepared = prepare_chain(settings, task, (trainers, validators), shards, names, require_room=require_room)
-    if shards is not None:
-        require_decisions(prepared, shards, can_leave_out=False)
+    prepared = prepare_chain(settings, workload, (trainers, validators), shards, names, require_room=require_room)
+    if learners is not None:
+        require_decisions(prepared, learners, can_leave_out=False)
         warn_of_small_shards(shards, prepared.genesis)
 
-    save_sites(root, () if shards is None else list_sites(prepared, shards))
-    if shards is not None and (sizes := shards.count_examples()) is not None:
-        write_atomically(root / SHARDS_FILE, [json.dumps(sizes).encode()])
+    save_sites(root, list_sites(prepared, shards))
+    if shards is not None:
+        write_atomically(root / SHARDS_FILE, [json.dumps(shards.count_examples()).encode()])
     if prepared.common_examples is not None:
         write_atomically(root / COMMON_EXAMPLES_DATA_FILE, [encode_common_examples(prepared.common_examples)])
     (root / "initial").mkdir(exist_ok=True)
-    for digest, vector in list_first_vectors(task, prepared.genesis, prepared.initial_model).items():
+    for digest, vector in list_first_vectors(workload, prepared.genesis, prepared.initial_model).items():
         FileModels(root / "initial").put(digest, vector)
     for index in range(ledgers):
         (root / "nodes" / f"ledger-{index}").mkdir(parents=True, exist_ok=True)
     settings = note_codec_reason(settings, prepared.settings)
     save_genesis_and_settings(root, settings, state_budget(prepared.genesis, settings.dp_epsilon))
-    record_data(root, task, None if shards is None else shards.splits)
+    record_data(root, shards)
     mark_own(root)
 
 

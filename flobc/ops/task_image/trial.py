@@ -21,10 +21,9 @@ from pathlib import Path
 from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import FlobcError, describe_origin
 from flobc.host.process_memory import get_max_memory
-from flobc.learning.task_api.capabilities import ProcessTask, has_capability
-from flobc.learning.task_api.task import Task
-from flobc.preparation.data_shards import load_training_shards, load_validation_shard
+from flobc.learning.learners.port import Workload
 from flobc.preparation.genesis_builder import build_genesis
+from flobc.preparation.node_learners import open_trainers, open_validator
 from flobc.preparation.resolve import resolve
 from flobc.protocol.parameter_fields import CodecName
 from flobc.protocol.params import AUTO
@@ -70,15 +69,15 @@ def measure_task(name: str, data: Path | None) -> Measurement:
         importlib.import_module(service)
     services_bytes = get_max_memory()
 
-    settings, task = resolve({"task": name, "data_dir": data}, purpose="system")
-    genesis, first_model = build_genesis(settings, task, (), ())
-    genesis_bytes = _measure_peak(task)
+    settings, workload = resolve({"task": name, "data_dir": data}, purpose="system")
+    genesis, first_model = build_genesis(settings, workload, (), ())
+    genesis_bytes = _measure_peak(workload)
 
     single_shard = ShardAssignment(0, 1, "iid", settings.seed, data)
-    task.evaluate(first_model, load_validation_shard(task, single_shard, 1))
-    (shard,) = load_training_shards(task, single_shard, 1)
+    open_validator(workload, single_shard, 1).evaluate(first_model)
+    trainer = open_trainers(workload, single_shard).trainers[0]
     start_s = time.monotonic()
-    task.train(first_model, shard, task.default_settings, settings.seed)
+    trainer.fit(first_model, workload.default_settings, settings.seed)
 
     return Measurement(
         code=genesis.code.hex(),
@@ -88,16 +87,16 @@ def measure_task(name: str, data: Path | None) -> Measurement:
         computed_bytes=4 * genesis.model.stored_size,  # a coordinate has 4 bytes
         services_bytes=services_bytes,
         genesis_bytes=genesis_bytes,
-        training_bytes=_measure_peak(task),
+        training_bytes=_measure_peak(workload),
         training_s=time.monotonic() - start_s,
         tmp_bytes=_count_bytes(Path(tempfile.gettempdir())),
     )
 
 
-def _measure_peak(task: Task) -> int:
-    if not has_capability(task, ProcessTask):
+def _measure_peak(workload: Workload) -> int:
+    if workload.is_repeatable:
         return get_max_memory()
-    task.stop_processes()  # the system reports only on children that have ended
+    workload.close()  # its loops run in other processes, and the system reports only on children that have ended
     return get_max_memory() + get_max_memory(resource.RUSAGE_CHILDREN)
 
 

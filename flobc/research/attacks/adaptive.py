@@ -10,7 +10,7 @@ import numpy as np
 from flobc.errors import UsageError
 from flobc.learning.task_api.task import Examples, Vector
 from flobc.node.joint_score_measurement import REFERENCE_EXAMPLES
-from flobc.research.attacks.poisoning import AttackContext, OmniscientAttack
+from flobc.research.attacks.poisoning import AttackContext, OmniscientAttack, require_examples
 from flobc.research.attacks.search_space import SearchRange, SearchSpace
 from flobc.text.did_you_mean import suggest
 
@@ -22,13 +22,13 @@ _GRADIENT_LEARNING_RATE = 1e-3
 """At this learning rate the model hardly moves, so a pass sums up gradients. A lower one would round them away."""
 
 
-def _draw_examples(context: AttackContext) -> Examples:
-    """Return a sample of at most ``_MAX_GRADIENT_SAMPLE`` of the attackers' examples.
+def _draw_examples(context: AttackContext) -> Examples | None:
+    """Return a sample of at most ``_MAX_GRADIENT_SAMPLE`` of the attackers' examples, if they show any.
 
     All classes are equally likely in the sample, as they often are in a validator's data.
     """
     examples = context.examples
-    if not _has_classes(examples) and len(examples) <= _MAX_GRADIENT_SAMPLE:
+    if examples is None or (not _has_classes(examples) and len(examples) <= _MAX_GRADIENT_SAMPLE):
         return examples
 
     chances = np.ones(len(examples))
@@ -45,7 +45,7 @@ def _has_classes(examples: Examples) -> bool:
     return examples.labels.ndim == 1 and examples.labels.dtype.kind in "iub"
 
 
-def _descend(context: AttackContext, model: Vector, examples: Examples) -> Vector:
+def _descend(context: AttackContext, model: Vector, examples: Examples | None) -> Vector:
     """Return the direction in which the loss of ``model`` falls on ``examples``, (D,).
 
     The direction is the change from one epoch of plain SGD, because every task can train, but not all give gradients.
@@ -60,7 +60,7 @@ def _descend(context: AttackContext, model: Vector, examples: Examples) -> Vecto
 
 def _flip_labels(context: AttackContext, mean: Vector, _target: int) -> Vector:
     """Return the direction that learns mirrored labels, at the model plus the honest updates' ``mean``."""
-    examples = _draw_examples(context)
+    examples = require_examples(_draw_examples(context))
 
     labels = examples.labels
     if labels.dtype.kind == "b":
@@ -76,7 +76,7 @@ def _flip_labels(context: AttackContext, mean: Vector, _target: int) -> Vector:
 def _forget_class(context: AttackContext, mean: Vector, target: int) -> Vector:
     """Return the direction that raises the loss of class number ``target``, or the whole loss without classes."""
     examples = _draw_examples(context)
-    if _has_classes(examples):
+    if context.examples is not None and _has_classes(context.examples):
         classes = np.unique(context.examples.labels)
         rows = np.flatnonzero(context.examples.labels == classes[target % len(classes)])
         examples = context.examples[rows[:_MAX_GRADIENT_SAMPLE]]

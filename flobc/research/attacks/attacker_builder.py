@@ -9,15 +9,15 @@ import numpy as np
 
 from flobc.errors import FlobcError, PayloadFault, UsageError, describe_origin
 from flobc.learning.data.task_uri import list_classes
-from flobc.learning.task_api.capabilities import ExplainedTask, has_capability
+from flobc.learning.learners.port import Learners, Workload
+from flobc.learning.task_api.calls import get_encoding
 from flobc.learning.task_api.common_examples import CommonExamples
-from flobc.learning.task_api.task import Examples, Task, Vector
+from flobc.learning.task_api.task import Examples, Vector
 from flobc.node.local_update import TrainedUpdate, Training, make_update
 from flobc.node.plugin_calls import build_train, view_read_only
 from flobc.node.seeds import derive_seed
 from flobc.node.trainer import TrainerContext, TrainerSpec, UpdateMaker
 from flobc.numerics.codecs.chunking import EncodedUpdate, chunk_bounds, count_chunk_bytes
-from flobc.preparation.data_shards import Shards
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import UpdateHeader
 from flobc.protocol.roles.duty_types import Train
@@ -29,6 +29,7 @@ from flobc.research.attacks.poisoning import (
     Backdoor,
     LabelFlip,
     OmniscientAttack,
+    require_examples,
     with_claim,
 )
 
@@ -59,14 +60,16 @@ def build_attacker(
     Raises:
         UsageError: If the attack's ``poison_examples`` fails.
     """
+    maker = _AttackingMaker(attack, spec.index, context, get_knowledge, common_examples)
+    if type(attack).poison_examples is Attack.poison_examples:
+        return replace(spec, maker=maker)
+
     rng = np.random.Generator(np.random.PCG64(derive_seed(context.seed, "attack", spec.index)))
     with _explaining_errors(attack):
-        shard = attack.poison_examples(spec.shard, rng)
+        shard = attack.poison_examples(require_examples(spec.learner.examples), rng)
         if not isinstance(shard, Examples):
             raise TypeError(f"poison_examples must return Examples, not {type(shard).__name__}")
-    return replace(
-        spec, shard=shard, maker=_AttackingMaker(attack, spec.index, context, get_knowledge, common_examples)
-    )
+    return replace(spec, learner=spec.learner.with_examples(shard), maker=maker)
 
 
 @dataclass(frozen=True)
@@ -120,8 +123,8 @@ class _AttackingMaker(UpdateMaker):
         own_knowledge = {
             "round": duty.base_height + 1,
             "model": view_read_only(base),
-            "examples": training.shard,
-            "train": build_train(self.context.engine.task, training.shard, training.settings, training.seed),
+            "examples": training.learner.examples,
+            "train": build_train(training.learner, training.settings, training.seed),
             "delta": delta,
             "rng": rng,
             "index": self.index,
@@ -157,13 +160,13 @@ def _explaining_errors(attack: Attack) -> Iterator[None]:
         raise UsageError(f"The attack {type(attack).__name__} failed with {describe_origin(error)}; fix it.") from error
 
 
-def fit_attack(attack: Attack, task: Task, get_shards: Callable[[], Shards], index: int) -> Attack:
+def fit_attack(attack: Attack, workload: Workload, get_learners: Callable[[], Learners], index: int) -> Attack:
     """Fill in the options of an attack that depend on the whole data, such as classes that a trainer's shard lacks.
 
     Args:
         attack: The attack as the user gave it.
-        task: The task, which may know its classes.
-        get_shards: Returns the data. It is called only if the attack needs it.
+        workload: The task, which may know its classes.
+        get_learners: Returns the trainers' learners. It is called only if the attack needs it.
         index: The number of the attacking trainer.
 
     Raises:
@@ -171,17 +174,18 @@ def fit_attack(attack: Attack, task: Task, get_shards: Callable[[], Shards], ind
     """
     if isinstance(attack, Adaptive) and attack.cancel:
         # The attackers' vectors cancel only if their weights are equal, so all claim the last trainer's size.
-        shards = get_shards()
-        return with_claim(attack, attack.claim * len(shards.trainers[-1]) / len(shards.trainers[index]))
+        learners = get_learners()
+        return with_claim(attack, attack.claim * learners.trainers[-1].size / learners.get_trainer(index).size)
     if not isinstance(attack, LabelFlip | Backdoor):
         return attack
 
-    if has_capability(task, ExplainedTask):
-        num_classes = len(list_classes(task.get_encoding()))
+    if (encoding := get_encoding(workload.row_task)) is not None:
+        num_classes = len(list_classes(encoding))
         _validate_classes(attack, num_classes)
     else:
-        shards = get_shards()
-        num_classes = int(max(part.labels.max(initial=0) for part in (shards.trainers[index], shards.test))) + 1
+        learners = get_learners()
+        parts = (require_examples(learner.examples) for learner in (learners.get_trainer(index), learners.test))
+        num_classes = int(max(part.labels.max(initial=0) for part in parts)) + 1
 
     if isinstance(attack, LabelFlip):  # ``claim`` is no field of the dataclass, so ``replace`` would lose it
         return with_claim(replace(attack, classes=attack.classes or num_classes), attack.claim)

@@ -19,7 +19,8 @@ class AttackContext(Context):
     """The context of an attack by trainers. No chain certifies an attack, so it has no ``state``.
 
     Every attack has ``round``, the ``model`` from which it trained, its ``examples``, ``train``, and the first five
-    attributes below. ``train`` also takes other examples as its second argument.
+    attributes below. ``train`` also takes other examples as its second argument. A script and a Flower app have no
+    ``examples``.
 
     An ``OmniscientAttack`` has all of them, and the true examples of all attackers together, unless the task divides
     its data itself. Its ``updates`` and ``vectors`` are the newest update of each honest trainer in the round, as
@@ -44,7 +45,7 @@ class AttackContext(Context):
 
     model: Vector
     vectors: Vector
-    examples: Examples
+    examples: Examples | None
     train: Callable[..., Vector]
     delta: Vector
     rng: np.random.Generator
@@ -118,6 +119,13 @@ class Attack:
             The update to publish instead, (D,).
         """
         return context.delta
+
+
+def require_examples(examples: Examples | None) -> Examples:
+    """Return the examples that an attack needs, or raise UsageError if the trainer's framework shows none."""
+    if examples is None:
+        raise UsageError("This task reads its data itself, so FLoBC cannot change it; attack its updates instead.")
+    return examples
 
 
 def with_claim[A: Attack](attack: A, claim: float) -> A:

@@ -20,16 +20,17 @@ from flobc.chain.run_directory import Stores
 from flobc.errors import UsageError
 from flobc.learning.data.partitioning import BY_SITE
 from flobc.learning.data.site_results import iterate_models_alone, train_alone
-from flobc.learning.task_api.task import Examples, Task, TrainSettings, Vector, concatenate
-from flobc.learning.tasks import get_task
+from flobc.learning.learners.port import Learner, Workload
+from flobc.learning.task_api.task import Task, TrainSettings, Vector, concatenate
+from flobc.learning.tasks.registry import get_workload
 from flobc.node.seeds import derive_seed
-from flobc.preparation.data_shards import build_shards
+from flobc.preparation.data_shards import build_shards, require_rows
 from flobc.preparation.run_sites import list_sites
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import Treatment
 from flobc.report.confidence_intervals import NOT_NEGATIVE, PERCENT, Range
 from flobc.report.traffic import compute_traffic
-from flobc.research.attacks.poisoning import Backdoor
+from flobc.research.attacks.poisoning import Backdoor, require_examples
 from flobc.research.attacks.registry import build_attacks, read_attacks
 from flobc.research.experiments.privacy_attacks.evaluation import attack_chain
 from flobc.research.simulation.result_files import list_rounds
@@ -431,31 +432,31 @@ def measure(text: str, centralised: str | None, leakage: str | None, data_direct
         VerificationError: If the finished chain is invalid.
     """
     simulation = read_simulation("trial.yaml", text, data_directory=data_directory)
-    task = get_task(simulation.settings.task)
+    workload = get_workload(simulation.settings.task)
 
     if centralised == "per_site":
-        return measure_sites_alone(simulation, task)
+        return measure_sites_alone(simulation, workload)
     if centralised is not None:
-        return measure_central(simulation, task, centralised)
+        return measure_central(simulation, workload, centralised)
     if leakage is None:
-        return measure_simulation(simulation, task)
+        return measure_simulation(simulation, workload)
 
     # Each attacker reads the stored chain, as the real party would.
     with TemporaryDirectory(prefix="flobc-trial-") as folder:
-        record = measure_simulation(simulation, task, Path(folder))
-        prepared = prepare_simulation(simulation, task)
-        shards = build_shards(simulation.settings, task)
+        record = measure_simulation(simulation, workload, Path(folder))
+        prepared = prepare_simulation(simulation, workload)
+        shards = build_shards(simulation.settings, require_rows(workload, "privacy attacks"))
         record["leakage"] = attack_chain(Path(folder), prepared, shards, simulation.settings.seed, leakage)
     return record
 
 
-def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path | None = None) -> Record:
+def measure_simulation(simulation: SimulationSpec, workload: Workload, directory: Path | None = None) -> Record:
     """Run a simulation to its end and return its record. A chain that stops early is a valid result too.
 
     The chain is kept in ``directory``, or else in memory.
     """
     recorder = TrustRecorder(simulation.settings.trainers)
-    result, stop_reason = run_trial(simulation, task, directory=directory, observer=recorder)
+    result, stop_reason = run_trial(simulation, workload, directory=directory, observer=recorder)
     result.verify(full=False)
 
     if not stop_reason:
@@ -469,22 +470,22 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
     vector = result.stores.models.get(result.state.head.header.model)
     attackers = {prepared.trainers[index].public_key for index in result.attacks}
     traffic = compute_traffic(prepared.genesis, len(prepared.genesis.validators))
-    site_accuracies = None if vector is None else result.shards.measure_sites(task, vector)
+    site_accuracies = None if vector is None or result.shards is None else result.shards.measure_sites(vector)
 
     return {
         **_describe_chain(result, recorder),
         "bits_per_parameter": traffic.bits_per_parameter,
         "status": status,
         "reason": stop_reason,
-        "backdoor": None if vector is None else measure_backdoor(simulation, task, vector, result.test_set),
+        "backdoor": None if vector is None else measure_backdoor(simulation, result.learners.test, vector),
         "worst_site": find_worst_site(simulation, result.site_nodes, site_accuracies),
         "evidence": len(result.state.core.convicted),
-        **measure_notices(result.state, result.stores, result.site_nodes, task, attackers),
+        **measure_notices(result.state, result.stores, result.site_nodes, workload.row_task, attackers),
     }
 
 
 def measure_notices(
-    state: ChainState, stores: Stores, sites: Sequence[SiteNodes], task: Task, attackers: set[bytes]
+    state: ChainState, stores: Stores, sites: Sequence[SiteNodes], task: Task | None, attackers: set[bytes]
 ) -> Record:
     """Return the entries of a trial's record that say whether the chain's notices point at the right sites.
 
@@ -554,7 +555,7 @@ def find_worst_site(
     return round(min(honest_accuracies), _DIGITS) if honest_accuracies else None
 
 
-def measure_backdoor(simulation: SimulationSpec, task: Task, vector: Vector, test: Examples) -> float | None:
+def measure_backdoor(simulation: SimulationSpec, test: Learner, vector: Vector) -> float | None:
     """Return the share of marked test examples that the last model assigns to the backdoor's target class.
 
     Without a backdoor, return None.
@@ -563,20 +564,23 @@ def measure_backdoor(simulation: SimulationSpec, task: Task, vector: Vector, tes
     attack = next((item for item in attacks if isinstance(item, Backdoor)), None)
     if attack is None:
         return None
-    return round(task.evaluate(vector, attack.build_probe(test)).accuracy, _DIGITS)
+    return round(
+        test.with_examples(attack.build_probe(require_examples(test.examples))).evaluate(vector).accuracy, _DIGITS
+    )
 
 
-def measure_central(simulation: SimulationSpec, task: Task, kind: str) -> Record:
+def measure_central(simulation: SimulationSpec, workload: Workload, kind: str) -> Record:
     """Train one model on all shards together, without a chain, and return the trial's record.
 
     Args:
         simulation: The scenario, from which the data and the amount of training are taken.
-        task: The task to train.
+        workload: What to train.
         kind: ``kept`` trains in one call, so that the optimizer keeps its state. ``restarted`` trains and tests once
             per round. ``best`` keeps the model with the lowest validation loss.
     """
     settings = simulation.settings
-    prepared = prepare_simulation(simulation, task)
+    task = require_rows(workload, "a training without a chain")
+    prepared = prepare_simulation(simulation, workload)
     shards = build_shards(settings, task)
     distinct_shards = 1 if settings.partition == "shared" else settings.trainers
     examples = concatenate([shards.trainers[index] for index in range(distinct_shards)])
@@ -598,7 +602,7 @@ def measure_central(simulation: SimulationSpec, task: Task, kind: str) -> Record
 
     columns = {"test_accuracy": [test.accuracy for test in tests], "test_loss": [test.loss for test in tests]}
     site_nodes = list_sites(prepared, shards)
-    return _describe_without_chain(simulation, site_nodes, columns, shards.measure_sites(task, vector))
+    return _describe_without_chain(simulation, site_nodes, columns, shards.measure_sites(vector))
 
 
 def _scale_training(training: TrainSettings, rounds: int, trainers: int) -> TrainSettings:
@@ -610,7 +614,7 @@ def _scale_training(training: TrainSettings, rounds: int, trainers: int) -> Trai
     )
 
 
-def measure_sites_alone(simulation: SimulationSpec, task: Task) -> Record:
+def measure_sites_alone(simulation: SimulationSpec, workload: Workload) -> Record:
     """Let each site train and test its own model, without a chain, and return the trial's record.
 
     The record's test accuracy is the mean over the sites, weighted by their numbers of training examples. A site
@@ -623,7 +627,8 @@ def measure_sites_alone(simulation: SimulationSpec, task: Task) -> Record:
     if settings.validator_partition != BY_SITE:
         raise UsageError(f"A site alone needs its own validation data; set data.validator_partition to {BY_SITE}.")
 
-    prepared = prepare_simulation(simulation, task)
+    task = require_rows(workload, "a training without a chain")
+    prepared = prepare_simulation(simulation, workload)
     shards = build_shards(settings, task)
     settings_by_round = [prepared.settings.training.at_round(height) for height in range(settings.rounds)]
 
@@ -632,7 +637,7 @@ def measure_sites_alone(simulation: SimulationSpec, task: Task) -> Record:
         vector = train_alone(
             task, prepared.initial_model, shards.trainers[site], shards.validators[site], settings_by_round
         )
-        accuracy_at_each_site = shards.measure_sites(task, vector)
+        accuracy_at_each_site = shards.measure_sites(vector)
         if accuracy_at_each_site is None:
             raise UsageError(
                 "A site alone is tested on its own kind of data; give the test set all groups and classes."

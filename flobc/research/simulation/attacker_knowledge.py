@@ -8,16 +8,16 @@ costs them no place in a round, and makes rounds longer only under a scheme that
 This is the omniscient adversary of Blanchard and others, NeurIPS 2017 (arXiv 1703.02757), section 2.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from typing import Any
 
 import numpy as np
 
-from flobc.learning.task_api.capabilities import PartitionedTask, has_capability
+from flobc.learning.learners.port import Learner, Learners
 from flobc.learning.task_api.common_examples import CommonExamples
-from flobc.learning.task_api.task import Examples, TrainSettings, Vector, concatenate
+from flobc.learning.task_api.task import TrainSettings, Vector, concatenate
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
 from flobc.node.memo import ByteBoundedMemo
@@ -73,7 +73,7 @@ class Adversary:
         attacks: The attack of each attacking trainer, by its number.
         engine: Decodes updates and loads models.
         prepared: The task, the settings and the keys of all nodes.
-        shards: The true examples of each trainer.
+        learners: Has each trainer's learner.
         common_examples: The examples that all validators know, and so do attackers, or None.
         blocks: The certified blocks, for the model before a base.
         clock: The simulation's clock.
@@ -85,7 +85,7 @@ class Adversary:
     attacks: Mapping[int, Attack]
     engine: LearningEngine
     prepared: PreparedChain
-    shards: Sequence[Examples]
+    learners: Learners
     common_examples: CommonExamples | None
     blocks: BlockStore
     clock: Scheduler
@@ -205,7 +205,7 @@ class Adversary:
             self._keys[attacker.index],
             attacker.base_height,
             staleness=state.height - attacker.base_height,
-            examples=len(self.shards[attacker.index]),
+            examples=self.learners.get_trainer(attacker.index).size,
             stated_loss=np.nan,
         )
 
@@ -286,7 +286,7 @@ class Adversary:
         height = attacker.base_height
         previous_block = self.blocks.get(height - 1) if height > 1 else None
         previous_model = (
-            prepared.initial_model if previous_block is None else self.engine.get_model(previous_block.header.model)
+            prepared.initial_model if previous_block is None else self.engine.models.get(previous_block.header.model)
         )
 
         # Results that the attackers compute once and share. Each counts as 0 bytes, so none is evicted.
@@ -297,17 +297,19 @@ class Adversary:
             "first": prepared.initial_model,
             "rounds": prepared.settings.rounds,
             "layout": self.engine.coding.layout,
-            "examples": self._pooled_examples,
-            "train": build_train(prepared.task, self._pooled_examples, attacker.settings, seed),
+            "examples": self._pooled.examples,
+            "train": build_train(self._pooled, attacker.settings, seed),
             "once": lambda name, compute: shared_results.get(name.encode(), compute),
         }
 
     @cached_property
-    def _pooled_examples(self) -> Examples:
-        """The attackers' examples. A task that divides its data itself can train on only one shard at a time."""
-        if has_capability(self.prepared.task, PartitionedTask) or self.prepared.settings.partition == "shared":
-            return self.shards[min(self.attacks)]
-        return concatenate([self.shards[index] for index in sorted(self.attacks)])
+    def _pooled(self) -> Learner:
+        """A learner with all attackers' examples, or with one's if the workload divides its data itself."""
+        first = self.learners.get_trainer(min(self.attacks))
+        shards = self.learners.shards
+        if shards is None or self.prepared.settings.partition == "shared":
+            return first
+        return first.with_examples(concatenate([shards.trainers[index] for index in sorted(self.attacks)]))
 
 
 @dataclass(frozen=True)

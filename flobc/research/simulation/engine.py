@@ -17,7 +17,7 @@ import math
 from collections import Counter
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from weakref import WeakValueDictionary
 
 from flobc.analysis.stalled_round import find_stalled_round
@@ -28,12 +28,12 @@ from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import DataError, FlobcError, UsageError
 from flobc.host.process_memory import limit_kept_memory
 from flobc.learning.frameworks.thread_limits import limited_threads, prepare_worker
+from flobc.learning.learners.port import Learner, Learners
 from flobc.learning.privacy.accountant import count_affordable
-from flobc.learning.task_api.calls import measure
-from flobc.learning.task_api.capabilities import ProcessTask, has_capability
-from flobc.learning.task_api.task import Task
+from flobc.node.certified_models import CertifiedModels
 from flobc.node.chain_followers import Environment, SharedLog
 from flobc.node.learning_engine import LearningEngine
+from flobc.node.local_update import TrainingEngine
 from flobc.node.mapped_vectors import move_to_file, release
 from flobc.node.novelty import PublicDirections
 from flobc.node.payload_encryption import PayloadReader
@@ -47,7 +47,6 @@ from flobc.numerics.codecs.chunking import EncodedUpdate
 from flobc.numerics.thread_pool import available_cores, inline
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import LazyChunks, Payload
-from flobc.preparation.data_shards import Shards
 from flobc.preparation.genesis_builder import PreparedChain, list_first_vectors
 from flobc.protocol.best_model import BestModel, choose_best, get_merit, get_monitored
 from flobc.protocol.consensus.presence import is_over
@@ -72,6 +71,7 @@ from flobc.research.simulation.scenario import Scenario
 from flobc.research.simulation.steering import build_approval, build_training_plan, describe_steering
 from flobc.research.simulation.trainer_states import TrainerStates
 from flobc.research.simulation.trainers import FIRST_ENTROPY, Trainers, TrainingPool
+from flobc.research.simulation.worker_learners import WorkerLearner, Workers
 
 logger = logging.getLogger(__name__)
 
@@ -94,20 +94,20 @@ class EngineDeps:
 
     Attributes:
         prepared: The task, the genesis, the first model and the keys of all nodes.
-        shards: The data of each node, and the test set.
+        learners: The learner of each node, and of the test.
         stores: Where log, blocks, payloads, models and seals are kept.
         observer: An object that is notified of each update, round and test.
         workers: The number of worker threads; 0 means one per core.
-        computing: A task that trains and scores instead of the chain's task, for example in other processes.
+        processes: Train and score in place of this process, or None.
         tests_from: The models before this height are not tested, except the first and the last.
     """
 
     prepared: PreparedChain
-    shards: Shards
+    learners: Learners
     stores: Stores
     observer: Observer
     workers: int = 0
-    computing: Task | None = None
+    processes: Workers | None = None
     tests_from: int = 0
 
 
@@ -143,8 +143,9 @@ class SimulationEngine:
         self._monitored_metric = get_monitored(genesis, settings.monitor)
         self._deps = deps
         self._scenario = scenario
+        self._common_examples = prepared.common_examples
 
-        in_processes = deps.computing is not None
+        in_processes = deps.processes is not None
         self._is_virtual = settings.clock == "virtual"
         self._scores_ahead = scores_ahead(
             genesis, is_virtual=self._is_virtual, in_processes=in_processes, lags=self.lags
@@ -158,11 +159,11 @@ class SimulationEngine:
         self._executor = build_executor(2 * deps.workers if in_processes else deps.workers)
         self.clock = self._build_clock()
 
-        self.behaviour = choose_behaviour(settings, scenario, prepared, deps.shards)
+        self.behaviour = choose_behaviour(settings, scenario, prepared, deps.learners.shards)
         self.speeds = self.behaviour.speeds
         self._attackers = {prepared.trainers[index].public_key for index in self.behaviour.attacks}
 
-        for digest, vector in list_first_vectors(prepared.task, genesis, prepared.initial_model).items():
+        for digest, vector in list_first_vectors(prepared.workload, genesis, prepared.initial_model).items():
             if stores.models.get(digest) is None:
                 stores.models.put(digest, vector)
         release(prepared.initial_model)
@@ -174,7 +175,7 @@ class SimulationEngine:
         self.log.subscribe(on_commit=self._record_block)
         self.collector = ResultCollector(prepared, self.behaviour.attack_names, deps.observer, self.clock)
 
-        self._states = TrainerStates(prepared.task, stores.state_directory, settings.trainers)
+        self._states = TrainerStates(prepared.workload, stores.state_directory, settings.trainers)
         self.adversary = self._build_adversary()
         self._trainers = self._build_trainers()
         self._nodes: Sequence[ValidatorNode] = ()
@@ -228,15 +229,14 @@ class SimulationEngine:
             self._open_round(self.state)
         self._test_model()
 
-        task = self._deps.prepared.task
-        is_finished = self._is_finished_or_over if has_capability(task, ProcessTask) else self._is_finished
+        workload = self._deps.prepared.workload
+        is_finished = self._is_finished if workload.is_repeatable else self._is_finished_or_over
         # The loop runs short jobs itself, so it must compute exactly like the workers.
         with limited_threads(), inline():
             if not self.clock.run_until(is_finished):
                 raise ChainStoppedError(self._explain_stop())
 
-        if has_capability(task, ProcessTask):
-            task.finish(self._engine.get_model(self.state.head.header.model))
+        workload.finish(lambda: self._engine.models.get(self.state.head.header.model))
 
     def close(self) -> None:
         """Stop the workers and drop their jobs."""
@@ -249,19 +249,20 @@ class SimulationEngine:
     def _build_clock(self) -> Scheduler:
         if not self._is_virtual:
             return WallScheduler(self._executor)
-        remote_jobs = () if self._deps.computing is None else _TASK_JOBS
+        remote_jobs = () if self._deps.processes is None else _TASK_JOBS
         return VirtualScheduler(self._executor, remote_jobs)
 
     def _build_learning_engine(self) -> LearningEngine:
         """Return the engine that all nodes share. It has the keys of all validators."""
         deps = self._deps
         genesis = deps.prepared.genesis
+        cache_bytes = HELD_BYTES if self._holds_updates else 0
+        place = deps.prepared.workload.place if deps.processes is None else None  # a handle cannot leave its process
         return LearningEngine(
-            deps.computing or deps.prepared.task,
             genesis,
-            deps.stores.models,
+            CertifiedModels(deps.stores.models, cache_bytes // 4, place),
             deps.stores.payloads.get,
-            cache_bytes=HELD_BYTES if self._holds_updates else 0,
+            cache_bytes,
             reader=PayloadReader(genesis, deps.prepared.validators),
             saves_memory=count_model_bytes(genesis) > LARGE_BYTES,
             decoded_bytes=DECODED_BYTES if self._settings.validators > 1 else 0,
@@ -271,7 +272,7 @@ class SimulationEngine:
         """Return the coordinator of all attacking trainers, with each attack fitted to the task and the data."""
         deps = self._deps
         attacks = {
-            index: fit_attack(attack, deps.prepared.task, lambda: deps.shards, index)
+            index: fit_attack(attack, deps.prepared.workload, lambda: deps.learners, index)
             for index, attack in self.behaviour.attacks.items()
         }
 
@@ -279,8 +280,8 @@ class SimulationEngine:
             attacks=attacks,
             engine=self._engine,
             prepared=deps.prepared,
-            shards=deps.shards.trainers,
-            common_examples=deps.shards.common_examples,
+            learners=deps.learners,
+            common_examples=self._common_examples,
             blocks=deps.stores.blocks,
             clock=self.clock,
             drift_ppm=self._scenario.clocks.drift,
@@ -292,8 +293,12 @@ class SimulationEngine:
         stores = self._deps.stores
 
         caches_candidates = self._holds_updates and self.state.params.scoring.mode == "alone"
+        engine = TrainingEngine(self._engine.coding, self._engine.models)
+        if self._deps.processes is not None:
+            engine = replace(engine, compute=self._deps.processes.train_updates)
+
         context = TrainerContext(
-            self._engine,
+            engine,
             self._settings.seed,
             on_signed=self._remember_local_update,
             ahead=caches_candidates or self._scores_ahead,
@@ -308,11 +313,11 @@ class SimulationEngine:
         return Trainers(
             context=context,
             identities=prepared.trainers,
-            shards=self._deps.shards.trainers,
+            learners=self._deps.learners,
             adversary=self.adversary,
             clock=self.clock,
             speeds=self.speeds,
-            pool=TrainingPool(self._engine, self.clock, is_virtual=self._is_virtual),
+            pool=TrainingPool(engine, self.clock, is_virtual=self._is_virtual),
             publish=self._publish,
             on_abandoned=self.collector.on_abandoned,
             ask_to_join=self._ask_to_join,
@@ -389,12 +394,16 @@ class SimulationEngine:
         deps = self._deps
         identity = deps.prepared.validators[index]
         public_directions = PublicDirections(self._engine, deps.stores.open_sketches(index), identity)
-        scorer = kind(self._engine, deps.shards.validators[index], public_directions, deps.shards.common_examples)
+        learner = self._in_processes(deps.learners.get_validator(index))
+        scorer = kind(self._engine, learner, public_directions, self._common_examples)
 
         if scorer.refusal:
             name = deps.prepared.names[identity.public_key]
             self.refusals[index] = f"{name} {describe_unused(scorer.refusal)}"
         return scorer
+
+    def _in_processes(self, learner: Learner) -> Learner:
+        return learner if self._deps.processes is None else WorkerLearner(learner, self._deps.processes)
 
     def _build_validator(self, index: int) -> ValidatorNode:
         prepared = self._deps.prepared
@@ -427,7 +436,7 @@ class SimulationEngine:
     def _open_round(self, state: ChainState) -> None:
         """Let the trainers start from the newest model, after the evaluation that may change their configuration."""
         with limited_threads():
-            self._states.store_feedback(state.height, lambda: self._engine.get_model(state.head.header.model))
+            self._states.store_feedback(state.height, lambda: self._engine.models.get(state.head.header.model))
         self._spread_head(state)
 
     def _spread_head(self, state: ChainState) -> None:
@@ -512,7 +521,7 @@ class SimulationEngine:
             payload = payloads.get(update_id) or payload
         self._local_payloads[update_id] = payload
         if header.trainer not in self._attackers:
-            self._engine.remember_faultless(update_id)
+            self._engine.updates.remember_faultless(update_id)
 
         candidate = encoded_update.candidate
         # This runs on a worker thread, so ``self.state`` may be newer than the update's base. That does no harm: the
@@ -521,7 +530,9 @@ class SimulationEngine:
             for scorer in self._scorers:
                 scorer.evaluate_ahead(update_id, candidate)
         if self._holds_updates:
-            self._engine.remember_own(update_id, encoded_update.chunks, None if self._scores_ahead else candidate)
+            self._engine.updates.remember_own(
+                update_id, encoded_update.chunks, None if self._scores_ahead else candidate
+            )
         return payload
 
     def _arrive(self, header: UpdateHeader) -> None:
@@ -610,7 +621,7 @@ class SimulationEngine:
         }
         self._forget_old(state)
         if not self._holds_updates or not self.lags:
-            self._engine.drop_updates(decided_ids)  # at once, because the next trainings need the memory
+            self._engine.updates.drop(decided_ids)  # at once, because the next trainings need the memory
 
         self.collector.on_commit(state, self.log.size_bytes, self._trainers.awake)
         if self._has_stalled():
@@ -629,20 +640,18 @@ class SimulationEngine:
         if 0 < height < min(self._deps.tests_from, self._rounds):  # the first and the last model are always tested
             return
 
-        task = self._engine.task
-        test_set = self._deps.shards.test
-        vector = self._engine.get_model(self.state.head.header.model)
+        test = self._in_processes(self._deps.learners.test).at_round(height, lambda: self._states.read(height))
+        vector = self._engine.models.get(self.state.head.header.model)
 
         def record(metrics: dict[str, float]) -> None:
-            report = TestReport(height, metrics.pop("loss", math.nan), metrics, is_measured=len(test_set) > 0)
+            report = TestReport(height, metrics.pop("loss", math.nan), metrics, is_measured=test.size > 0)
             if report.is_measured:
                 self._deps.stores.record_test(report)
             should_stop = self.collector.on_test(report)
             if should_stop:
                 self._rounds = min(self._rounds, self.state.height)
 
-        measure_model = self._states.choose_test(height) or functools.partial(measure, task)
-        self.clock.submit("test", lambda: measure_model(vector, test_set) if len(test_set) else {}, TEST_MS, record)
+        self.clock.submit("test", lambda: test.measure(vector) if test.size else {}, TEST_MS, record)
 
     def _has_stalled(self) -> bool:
         """Return whether the validators' median of the monitored metric has not improved for ``patience`` rounds."""

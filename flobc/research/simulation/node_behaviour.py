@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from flobc.config.attack_notation import choose_attackers, name_attackers
 from flobc.config.run_parameters import ResolvedSettings
-from flobc.preparation.data_shards import Shards
+from flobc.learning.learners.shards import Shards
 from flobc.preparation.genesis_builder import PreparedChain
 from flobc.preparation.run_sites import list_sites
 from flobc.research.attacks.byzantine_validators import ValidatorAttack
@@ -25,7 +25,7 @@ class NodeBehaviour:
 
 
 def choose_behaviour(
-    settings: ResolvedSettings, scenario: Scenario, prepared: PreparedChain, shards: Shards
+    settings: ResolvedSettings, scenario: Scenario, prepared: PreparedChain, shards: Shards | None
 ) -> NodeBehaviour:
     """Return what each node does.
 

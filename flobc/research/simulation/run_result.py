@@ -36,16 +36,15 @@ from flobc.chain.summary import (
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.errors import DataError, NotFoundError, UsageError
 from flobc.learning.data.site_results import measure_alone, measure_sites, segment_samples, train_sites_alone
-from flobc.learning.task_api.capabilities import AdvisingTask, ExportableTask, has_capability
-from flobc.learning.task_api.shuffled_labels import compare_with_shuffled_labels
+from flobc.learning.learners.port import Learners
+from flobc.learning.learners.shards import Shards
+from flobc.learning.learners.triggers import Probe, measure_triggers
 from flobc.learning.task_api.split_overlap import describe_overlap
 from flobc.learning.task_api.task import Examples, Splits, Vector
 from flobc.learning.task_api.trigger_results import TriggerResult, describe_backdoors
-from flobc.learning.task_api.triggers import Probe, measure_triggers
 from flobc.learning.user_code.plugins import explaining_changed_functions
 from flobc.learning.user_code.rule_state import decode_state
 from flobc.node.plugin_calls import join_pages
-from flobc.preparation.data_shards import Shards
 from flobc.preparation.genesis_builder import PreparedChain
 from flobc.preparation.held_out import describe_no_test
 from flobc.preparation.resolve import describe_settings
@@ -95,11 +94,8 @@ class RunResult:
         stores: The log, and the stores of blocks, models and updates.
         reports: The report on each round that this process computed, by height.
         attacks: The name of each attacker's attack, by the trainer's number.
-        shards: The data of each node.
+        learners: The nodes' learners, with their data.
         speeds: The virtual durations of the nodes' work.
-        test_set: The examples on which the models are tested.
-        test_groups: The site of each of these examples, of shape (N,), or None if the data has no groups.
-        splits: The whole data set, or None if the task divides its data itself.
         probes: Validation examples without and with each of the task's triggers.
         best: The certified headers that name the best model, or None if the validators measured none.
         site_nodes: The name and the keys of each site, if the trainers are sites.
@@ -122,11 +118,8 @@ class RunResult:
     stores: Stores
     reports: Mapping[int, RoundReport]
     attacks: Mapping[int, str]
-    shards: Shards
+    learners: Learners
     speeds: Speeds
-    test_set: Examples
-    test_groups: npt.NDArray[np.str_] | None
-    splits: Splits | None = None
     probes: Sequence[Probe] = ()
     best: BestModel | None = None
     site_nodes: tuple[SiteNodes, ...] = ()
@@ -143,7 +136,9 @@ class RunResult:
         last = self._last_test
         shown = "".join(f", test {name} {value:.4f}" for name, value in (last.metrics or last.values).items())
         rounds = show_count(self.state.height, "round")
-        return f"<RunResult of {self.prepared.task.name}: {rounds}{shown}, head {self.state.head_digest.hex()[:12]}>"
+        return (
+            f"<RunResult of {self.prepared.workload.name}: {rounds}{shown}, head {self.state.head_digest.hex()[:12]}>"
+        )
 
     @property
     def settings(self) -> list[dict[str, str]]:
@@ -218,6 +213,7 @@ class RunResult:
         """
         late_counts = Counter(update.trainer for update in self.undecided_updates if update.is_late)
         site_names = {site.trainer: site.name for site in self.site_nodes}
+        sizes = None if self.shards is None else self.shards.count_examples()
         summaries = TrainerTotals(self.blocks).summarize(self.state, self._numbers)
 
         return [
@@ -225,7 +221,7 @@ class RunResult:
                 "trainer": number,
                 **summary.to_row(),
                 "late": late_counts[number],
-                "examples": len(self.shards.trainers[number]),
+                "examples": None if sizes is None else sizes[number],
                 "training_ms": round(self.speeds.get_mean_ms(number)),
                 "attack": self.attacks.get(number, ""),
                 "site": site_names.get(summary.key, ""),
@@ -372,6 +368,26 @@ class RunResult:
 
         return [rows[site] for site in sorted(rows)]
 
+    @property
+    def shards(self) -> Shards | None:
+        """The examples of each node, or None if the task divides its data itself."""
+        return self.learners.shards
+
+    @property
+    def splits(self) -> Splits | None:
+        """The whole data set, or None if the task divides its data itself."""
+        return None if self.shards is None else self.shards.splits
+
+    @property
+    def test_set(self) -> Examples | None:
+        """The examples on which the models are tested, or None for a script or a Flower app."""
+        return self.learners.test.examples
+
+    @property
+    def test_groups(self) -> npt.NDArray[np.str_] | None:
+        """The site of each of these examples, of shape (N,), or None if the data has no groups."""
+        return None if self.shards is None else self.shards.test_groups
+
     @cached_property
     def site_tests(self) -> list[Row]:
         """The last model's results on each site's test examples: rows with ``site``, ``examples``, loss and metrics.
@@ -379,12 +395,10 @@ class RunResult:
         A site is a party's file, or a group of the data. Without groups, there are no rows. A metric is NaN if a site's
         examples do not define it, such as the AUC of a single class. A script's sites measure their validation data.
         """
-        if self.script_tests:
+        shards = self.shards
+        if shards is None or not len(shards.test):
             return list(self.script_tests)
-        if not len(self.test_set):
-            return []
-        metrics = self._last_test.values
-        return measure_sites(self.prepared.task, self.vector, self.test_set, self.test_groups, metrics)
+        return measure_sites(shards.task, self.vector, shards.test, shards.test_groups, self._last_test.values)
 
     @cached_property
     def sites_alone(self) -> list[Row]:
@@ -394,26 +408,27 @@ class RunResult:
         with the lowest loss on its own validation examples. It needs no differential privacy, so in a private run it
         uses the task's own settings. The first use of this attribute does this training.
         """
-        if self.splits is None or not len(self.test_set):
+        if self.shards is None or not len(self.shards.test):
             return []
-        return measure_alone(self.prepared.task, self.vectors_alone, self.splits, self._last_test.values)
+        return measure_alone(self.shards.task, self.vectors_alone, self.shards.splits, self._last_test.values)
 
     @cached_property
     def vectors_alone(self) -> dict[str, Vector]:
         """The models of ``sites_alone`` by site, (D,) each."""
-        if self.splits is None:
+        if self.shards is None:
             return {}
 
-        task = self.prepared.task
+        task = self.shards.task
         is_private = self.state.params.privacy.noise
         get_settings = task.default_settings.at_round if is_private else partial(get_training, self.state)
         settings_by_round = [get_settings(height) for height in range(self.state.height)]
-        return train_sites_alone(task, self.prepared.initial_model, self.splits, settings_by_round)
+        return train_sites_alone(task, self.prepared.initial_model, self.shards.splits, settings_by_round)
 
     @cached_property
     def masks(self) -> dict[str, npt.NDArray[np.uint8]]:
         """For a segmentation, a test image of each site with its true mask and the last model's: (3, H, W) each."""
-        return segment_samples(self.prepared.task, self.vector, self.test_set, self.test_groups)
+        shards = self.shards
+        return {} if shards is None else segment_samples(shards.task, self.vector, shards.test, shards.test_groups)
 
     @cached_property
     def advice(self) -> list[str]:
@@ -421,17 +436,14 @@ class RunResult:
         if idle_advice := describe_idle_updates(self.state.params, self.blocks):
             return [idle_advice]  # all else would blame the data or the model
 
-        task = self.prepared.task
         advice = list(describe_backdoors(self._trigger_results).values())
         if self.splits is not None:
             advice += describe_overlap(self.splits)
 
         if self.no_test_reason:
             advice.append(describe_no_test(self.no_test_reason))
-        elif has_capability(task, AdvisingTask):
-            advice += task.list_advice(self.vector, self.test_set, is_private=bool(self.state.params.privacy.noise))
         else:
-            advice += compare_with_shuffled_labels(task, self.vector, self.test_set)
+            advice += self.learners.test.list_advice(self.vector, is_private=bool(self.state.params.privacy.noise))
 
         is_last_better = self.state.height in self.better_tested
         if self.best is not None and self.prepared.settings.monitor == "loss" and not is_last_better:
@@ -449,7 +461,7 @@ class RunResult:
 
     @cached_property
     def _trigger_results(self) -> list[TriggerResult]:
-        return measure_triggers(self.prepared.task, self.vector, self.probes) if self.probes else []
+        return measure_triggers(self.learners.test, self.vector, self.probes) if self.probes else []
 
     @cached_property
     def names(self) -> dict[bytes, str]:
@@ -516,12 +528,12 @@ class RunResult:
         return self._restore(self.best_vector)
 
     def _restore(self, vector: Vector) -> Any:
-        task = self.prepared.task
-        if not has_capability(task, ExportableTask):
+        workload = self.prepared.workload
+        if workload.exporter is None:
             raise UsageError(
-                f"The task {task.name} describes its model only as a vector of numbers; use result.vector instead."
+                f"The task {workload.name} describes its model only as a vector of numbers; use result.vector instead."
             )
-        return task.restore_model(vector, self.state.genesis.model)
+        return workload.exporter.restore_model(vector, self.state.genesis.model)
 
     def verify(self, *, full: bool = True) -> VerifyReport:
         """Verify the whole chain, from its genesis to its head.

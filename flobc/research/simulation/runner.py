@@ -41,18 +41,18 @@ from flobc.chain.seeded_keys import KEY_SEED_FILE, derive_identity, draw_key_see
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import SHARD_SIZES
 from flobc.errors import DataError, UsageError
-from flobc.learning.data.site_results import measure_scripts
 from flobc.learning.frameworks.pytorch.device import set_device
-from flobc.learning.task_api.calls import assign_all_nodes, closing_task, prefers_many
-from flobc.learning.task_api.capabilities import ProcessTask, SerialTask, has_capability, has_public_data
+from flobc.learning.learners.port import Learners, Workload, measure_site
+from flobc.learning.learners.shards import Shards
+from flobc.learning.learners.triggers import Probe, build_probes
+from flobc.learning.task_api.calls import has_public_data
 from flobc.learning.task_api.model_spec import is_same_model
-from flobc.learning.task_api.task import DatasetExamples, Task
-from flobc.learning.task_api.triggers import Probe, build_probes
-from flobc.learning.tasks import get_task
+from flobc.learning.task_api.task import DatasetExamples
+from flobc.learning.tasks.registry import get_workload
 from flobc.learning.user_code.code_copy import list_copy
 from flobc.learning.user_code.task_code import find_task_code, validate_same_code
 from flobc.node.mapped_vectors import move_to_file
-from flobc.preparation.data_shards import Shards, build_shards, find_source, list_data_notes, warn_of_small_shards
+from flobc.preparation.data_shards import find_source, list_data_notes, warn_of_small_shards
 from flobc.preparation.genesis_builder import (
     PreparedChain,
     derive_identities,
@@ -62,6 +62,7 @@ from flobc.preparation.genesis_builder import (
 )
 from flobc.preparation.held_out import HeldOut, describe_no_test, inherit_parts, save_record
 from flobc.preparation.member_names import order_by_site
+from flobc.preparation.node_learners import open_learners
 from flobc.preparation.resolve import describe_settings, end_at, fit_training, note_codec_reason, set_start
 from flobc.preparation.run_sites import list_sites
 from flobc.preparation.stored_encoding import find_test_set, record_data, restore_encoding
@@ -89,7 +90,7 @@ from flobc.research.simulation.run_result import Callback, Row, RunResult, build
 from flobc.research.simulation.scenario import Scenario
 from flobc.research.simulation.scenario_loader import SimulationSpec, prepare_simulation
 from flobc.research.simulation.task_fingerprint import record_fingerprint, validate_same_task
-from flobc.research.simulation.task_workers import TaskInProcesses
+from flobc.research.simulation.worker_learners import Workers
 
 logger = logging.getLogger(__name__)
 
@@ -165,23 +166,23 @@ class RunRequest:
 
     Attributes:
         settings: The value of every parameter.
-        task: The task that the settings are for.
+        workload: The task that the settings are for.
         is_task_named: Whether the task was given by its name, and not as a Python object. Worker processes and a
             resumed run can load a named task themselves.
         simulation: The scenario from which the settings come, if there is one.
         root: The run's directory, or None for a run in memory.
-        shards: The data, if it is loaded already.
+        learners: The nodes' learners, if the workload is open already.
         tests_from: The models before this height are not tested, except the first and the last.
         is_trial: Whether the run is one of an experiment's many runs. Such a run uses one core, and keeps no updates
             in memory.
     """
 
     settings: ResolvedSettings
-    task: Task
+    workload: Workload
     is_task_named: bool
     simulation: SimulationSpec | None
     root: Path | None
-    shards: Shards | None = None
+    learners: Learners | None = None
     tests_from: int = 0
     is_trial: bool = False
 
@@ -198,7 +199,7 @@ class RunRequest:
 
 def run_chain(
     settings: ResolvedSettings,
-    task: Task,
+    workload: Workload,
     *,
     is_task_named: bool,
     simulation: SimulationSpec | None = None,
@@ -210,7 +211,7 @@ def run_chain(
 
     Args:
         settings: The value of every parameter.
-        task: The task that the settings are for.
+        workload: The task that the settings are for.
         is_task_named: Whether the task was given by its name, and not as a Python object. Worker processes and a
             resumed run can load a named task themselves.
         simulation: The scenario from which the settings come, if there is one.
@@ -228,7 +229,7 @@ def run_chain(
         ChainStoppedError: If the chain stops before its last round.
     """
     root = None if directory is None else Path(directory)
-    request = RunRequest(settings, task, is_task_named=is_task_named, simulation=simulation, root=root)
+    request = RunRequest(settings, workload, is_task_named=is_task_named, simulation=simulation, root=root)
     callback_list = [callbacks] if callable(callbacks) else callbacks
     result, stop_reason = _run(request, observer or Observer(), callback_list)
     if stop_reason:
@@ -245,21 +246,21 @@ def run_chain(
 
 def run_trial(
     simulation: SimulationSpec,
-    task: Task,
+    workload: Workload,
     *,
     directory: Path | None = None,
     observer: Observer | None = None,
-    shards: Shards | None = None,
+    learners: Learners | None = None,
     tests_from: int = 0,
 ) -> tuple[RunResult, str]:
     """Run one of many scenarios, on one core. A chain that stops early is no error here.
 
     Args:
         simulation: The scenario with its settings.
-        task: The task that the settings are for.
+        workload: The task that the settings are for.
         directory: A temporary directory for the chain, or None to keep it in memory.
         observer: An object that is notified of each update, round and test.
-        shards: The data, if an earlier trial has loaded it.
+        learners: The nodes' learners, if an earlier trial has opened the workload.
         tests_from: The models before this height are not tested, except the first and the last.
 
     Returns:
@@ -267,11 +268,11 @@ def run_trial(
     """
     request = RunRequest(
         simulation.settings,
-        task,
+        workload,
         is_task_named=False,
         simulation=simulation,
         root=directory,
-        shards=shards,
+        learners=learners,
         tests_from=tests_from,
         is_trial=True,
     )
@@ -285,39 +286,39 @@ def _run(request: RunRequest, observer: Observer, callbacks: Sequence[Callback])
         The result, and a message that says why the chain stopped early. The message is empty if it did not.
     """
     settings = request.settings
-    task = request.task
+    workload = request.workload
     root = request.root
 
-    prepared, shards, probes = _prepare(request)
+    prepared, learners, probes = _prepare(request)
+    shards = learners.shards
     held_out = _hold_out(request, shards)
-    observer.on_data(list_data_notes(settings, task, shards, prepared.genesis))
+    observer.on_data(list_data_notes(settings, learners, prepared.genesis))
     sites = list_sites(prepared, shards)
     keep_updates = not request.is_trial
 
     num_workers = 1 if request.is_trial else (settings.workers or count_workers(prepared.genesis))
-    num_processes = num_workers if num_workers > 1 and _needs_processes(request, shards) else 1
+    num_processes = num_workers if num_workers > 1 and _needs_processes(request, learners) else 1
     trackers = [open_tracker(name, root) for name in settings.track]
     recorder = RoundRecorder(observer, callbacks, trackers, has_scenario=request.simulation is not None)
 
     with (
-        closing_task(task),
+        closing(workload),
         open_stores(root, settings, prepared, request.scenario_text, sites, keep_updates=keep_updates) as stores,
         tracking(trackers, prepared) as tracker_facts,
-        open_processes(settings, task, num_processes, is_task_named=request.is_task_named) as worker_task,
+        open_processes(settings, workload, num_processes, is_task_named=request.is_task_named) as processes,
     ):
         if root is not None:
-            _record_for_resuming(request, root, prepared, shards, held_out)
+            _record_for_resuming(request, root, prepared, learners, held_out)
         if held_out is not None:
-            splits = held_out.splits
-            shards = replace(shards, test=splits.test, test_groups=splits.test_groups, splits=splits)
+            learners = learners.with_splits(held_out.splits)
 
         deps = EngineDeps(
             prepared,
-            shards,
+            learners,
             stores,
             recorder,
             workers=num_workers,
-            computing=worker_task,
+            processes=processes,
             tests_from=request.tests_from,
         )
         engine = FaultyEngine(request.simulation, deps) if request.simulation else SimulationEngine(settings, deps)
@@ -337,26 +338,26 @@ def _run(request: RunRequest, observer: Observer, callbacks: Sequence[Callback])
 
         # If the run was ended early on purpose, store its real number of rounds, so that it counts as finished.
         if root is not None and engine.state.height < settings.rounds:
-            stored_settings = note_codec_reason(fit_training(settings, task), prepared.settings)
+            stored_settings = note_codec_reason(fit_training(settings, workload), prepared.settings)
             save_settings(root, end_at(stored_settings, engine.state.height))
         tracker_facts["head"] = engine.state.head_digest.hex()
 
         result = build_result()
-        if has_capability(task, ProcessTask):  # measure now, because the scripts' processes end with this block
-            result = replace(result, script_tests=measure_scripts(result.prepared.task, result.vector, result.test_set))
-        return result, ""
+        # The sites measure now, because the workload is closed after this block.
+        site_tests = [measure_site(site, learner, result.vector) for site, learner in learners.site_tests.items()]
+        return replace(result, script_tests=site_tests), ""
 
 
-def _hold_out(request: RunRequest, shards: Shards) -> HeldOut | None:
+def _hold_out(request: RunRequest, shards: Shards | None) -> HeldOut | None:
     """Return the data with its valid test examples, or None if the task divides its data itself.
 
     Raises:
         UsageError: If a scenario has none, because its results are all that it is run for.
     """
-    if shards.splits is None:
+    if shards is None:
         return None
 
-    held_out = find_test_set(request.root, request.task, shards.splits)
+    held_out = find_test_set(request.root, shards.task, shards.splits)
     if held_out.reason and request.simulation is not None:
         raise UsageError(f"The scenario would have no results, because {held_out.reason}; give it other test examples.")
     if held_out.reason:
@@ -365,10 +366,10 @@ def _hold_out(request: RunRequest, shards: Shards) -> HeldOut | None:
 
 
 def _record_for_resuming(
-    request: RunRequest, root: Path, prepared: PreparedChain, shards: Shards, held_out: HeldOut | None
+    request: RunRequest, root: Path, prepared: PreparedChain, learners: Learners, held_out: HeldOut | None
 ) -> None:
     """Store the facts with which a resumed run can notice that its data, its code or its task object has changed."""
-    record_data(root, request.task, shards.splits)
+    record_data(root, learners.shards)
     if held_out is not None and held_out.record is not None and load_height(root) < request.settings.rounds:
         save_record(root, held_out.record)
 
@@ -378,13 +379,13 @@ def _record_for_resuming(
             write_atomically(root / CODE / name, [contents])
 
     if not request.is_task_named and request.simulation is None:
-        record_fingerprint(root, prepared, shards)
+        record_fingerprint(root, prepared, learners)
 
 
-def _prepare(request: RunRequest) -> tuple[PreparedChain, Shards, Sequence[Probe]]:
+def _prepare(request: RunRequest) -> tuple[PreparedChain, Learners, Sequence[Probe]]:
     """Load the data and build the genesis. This writes nothing, so a mistake in the request leaves no files."""
     settings = request.settings
-    task = request.task
+    workload = request.workload
 
     read_attacks(settings)  # called only for its errors, which should come before the data is loaded
     validate_rule(settings)
@@ -392,21 +393,24 @@ def _prepare(request: RunRequest) -> tuple[PreparedChain, Shards, Sequence[Probe
         validate_no_run(request.root)
 
     set_device(settings.device)
-    restore_encoding(request.root, task)
-    inherit_parts(task, settings.data_directory)
+    restore_encoding(request.root, workload.row_task)
+    inherit_parts(workload.row_task, settings.data_directory)
     # The data is loaded before the model, because some tasks build their model from examples.
-    shards = request.shards or build_shards(settings, task)
-    validation_examples = shards.validators[0] if shards.splits is None else shards.splits.validation
-    probes = build_probes(task, find_source(settings.data_directory, settings.seed), validation_examples)
+    learners = request.learners or open_learners(settings, workload)
+    shards = learners.shards
+    validator = learners.validators[0] if shards is None else learners.test.with_examples(shards.splits.validation)
+    probes = build_probes(validator, find_source(settings.data_directory, settings.seed))
 
-    prepared = prepare_run(settings, task, shards, request.root, request.simulation, _find_secret_key_seed(request))
+    prepared = prepare_run(
+        settings, workload, learners, request.root, request.simulation, _find_secret_key_seed(request)
+    )
     choose_behaviour(settings, request.scenario, prepared, shards)  # raises if a node or site name is unknown
     is_resumed = request.root is not None and is_run_directory(request.root)
     if request.simulation is None and not is_resumed:  # a scenario is there to show what happens to such a site
-        require_decisions(prepared, shards, can_leave_out=True)
+        require_decisions(prepared, learners, can_leave_out=True)
     warn_of_small_shards(shards, prepared.genesis)
     _warn_if_keys_change_model(prepared, has_scenario=request.simulation is not None)
-    return prepared, shards, probes
+    return prepared, learners, probes
 
 
 def _warn_if_keys_change_model(prepared: PreparedChain, *, has_scenario: bool) -> None:
@@ -436,7 +440,7 @@ def _find_secret_key_seed(request: RunRequest) -> int | None:
     root = request.root
     if root is None or not is_run_directory(root):
         # Of a trial, only measurements are kept, and experiments compare trials with equal keys.
-        return None if request.is_trial or has_public_data(request.task) else draw_key_seed()
+        return None if request.is_trial or has_public_data(request.workload.row_task) else draw_key_seed()
 
     genesis = load_genesis(root)
     seed = load_settings(root, genesis.params).seed
@@ -487,14 +491,11 @@ def _build_result(
         stores=deps.stores,
         reports=recorder.reports,
         attacks=engine.behaviour.attack_names,
-        shards=deps.shards,
+        learners=deps.learners,
         speeds=engine.speeds,
-        test_set=deps.shards.test,
-        test_groups=deps.shards.test_groups,
-        splits=deps.shards.splits,
         probes=probes,
         best=engine.best if len(validator_sets) <= 1 else None,  # other validators measure on other data
-        site_nodes=list_sites(deps.prepared, deps.shards),
+        site_nodes=list_sites(deps.prepared, deps.learners.shards),
         scenario=request.scenario_text,
         virtual_ms=engine.clock.now_ms,
         network_bytes=dict(sorted(network_bytes.items())),
@@ -506,61 +507,60 @@ def _build_result(
     return replace(result, deviations=[*engine.refusals.values(), *deviations])
 
 
-def _needs_processes(request: RunRequest, shards: Shards) -> bool:
+def _needs_processes(request: RunRequest, learners: Learners) -> bool:
     """Return whether worker processes should call the task, instead of threads.
 
     This is so for a scenario with many trainers per round that train in batches on the CPU, and for a task that
     can serve only one thread at a time.
     """
-    task = request.task
     trainers_per_round = count_sample(request.settings.params.sync, request.settings.trainers)
     is_large_scenario = request.simulation is not None and trainers_per_round >= MIN_FOR_PROCESSES
     is_on_cpu = request.settings.device == "cpu"
-    if is_large_scenario and request.is_task_named and prefers_many(task, shards.test) and is_on_cpu:
+    if is_large_scenario and request.is_task_named and learners.test.prefers_batches and is_on_cpu:
         return True
 
     # Worker processes would get a copy of the whole dataset with each call, and its open files cannot be copied.
-    has_dataset = shards.splits is not None and isinstance(shards.splits.train, DatasetExamples)
-    return has_capability(task, SerialTask) and task.is_serial and not has_dataset
+    has_dataset = learners.shards is not None and isinstance(learners.shards.splits.train, DatasetExamples)
+    return request.workload.is_serial and not has_dataset
 
 
 @contextmanager
 def open_processes(
-    settings: ResolvedSettings, task: Task, workers: int, *, is_task_named: bool
-) -> Iterator[Task | None]:
-    """Yield a task that computes in ``workers`` processes, or None if this process computes alone.
+    settings: ResolvedSettings, workload: Workload, workers: int, *, is_task_named: bool
+) -> Iterator[Workers | None]:
+    """Yield ``workers`` processes that compute for the workload, or None if this process computes alone.
 
     If ``is_task_named``, the workers load the task by its name in the settings. Otherwise they get a copy of the
     object. If they cannot get the task, this logs a warning and yields None.
     """
-    worker_task = None
+    processes = None
     if workers > 1:
-        build_task = partial(_build_worker_task, settings, None if is_task_named else task)
+        build_workload = partial(_build_own_workload, settings, None if is_task_named else workload)
         try:
-            worker_task = TaskInProcesses(task, build_task, workers)
+            processes = Workers(build_workload, workers)
         except Exception as error:  # copying or loading a user's task may raise anything
             logger.warning(
                 "The task %s computes in one process, because worker processes cannot get it (%s: %s); to use all "
                 "cores, give a task that can be pickled, or its name as package.module:object.",
-                task.name,
+                workload.name,
                 type(error).__name__,
                 error,
             )
 
     try:
-        yield worker_task
+        yield processes
     finally:
-        if worker_task is not None:
-            worker_task.close()
+        if processes is not None:
+            processes.close()
 
 
-def _build_worker_task(settings: ResolvedSettings, task: Task | None) -> Task:
-    """In a worker process, return ``task``, or else the task that the settings name."""
+def _build_own_workload(settings: ResolvedSettings, workload: Workload | None) -> Workload:
+    """In a worker process, return ``workload``, or else the one that the settings name."""
     set_device(settings.device)
-    if task is None:
-        task = get_task(settings.task)
-        build_shards(settings, task)  # some tasks build their model from examples
-    return task
+    if workload is None:
+        workload = get_workload(settings.task)
+        open_learners(settings, workload)  # some tasks build their model from examples
+    return workload
 
 
 @contextmanager
@@ -574,7 +574,7 @@ def tracking(trackers: Sequence[Tracker], prepared: PreparedChain) -> Iterator[d
     parameter_values = {row["parameter"]: row["value"] for row in describe_settings(prepared.settings)}
     for tracker in trackers:
         tracker.start(
-            prepared.task.name, parameter_values | dataclasses.asdict(prepared.settings.training) | chain_facts
+            prepared.workload.name, parameter_values | dataclasses.asdict(prepared.settings.training) | chain_facts
         )
 
     try:
@@ -586,8 +586,8 @@ def tracking(trackers: Sequence[Tracker], prepared: PreparedChain) -> Iterator[d
 
 def prepare_run(
     settings: ResolvedSettings,
-    task: Task,
-    shards: Shards,
+    workload: Workload,
+    learners: Learners,
     root: Path | None,
     simulation: SimulationSpec | None = None,
     secret_key_seed: int | None = None,
@@ -598,8 +598,8 @@ def prepare_run(
 
     Args:
         settings: The value of every parameter.
-        task: The task that the settings are for.
-        shards: The data, from which the names and sizes of sites follow.
+        workload: The task that the settings are for.
+        learners: The nodes' learners, from whose data the names and sizes of sites follow.
         root: The run's directory, or None for a run in memory.
         simulation: The scenario, whose joining nodes are not in the genesis.
         secret_key_seed: The secret from which the keys follow. Without it, they follow from the seed.
@@ -607,7 +607,7 @@ def prepare_run(
     Raises:
         UsageError: If anything else differs from the run in ``root``.
     """
-    assign_all_nodes(task)
+    shards = learners.shards
     stored_genesis = load_genesis(root) if root is not None and is_run_directory(root) else None
 
     # A resumed run has its first model. The chain that it started from may be gone by now, or may have trained on.
@@ -616,12 +616,12 @@ def prepare_run(
         settings = set_start(settings, None)
 
     if simulation:
-        prepared = prepare_simulation(simulation, task, shards, secret_key_seed)
+        prepared = prepare_simulation(simulation, workload, shards, secret_key_seed)
     else:
         trainers, validators = derive_identities(settings, secret_key_seed)
         if stored_genesis is not None:
             trainers = order_by_site(trainers, shards, stored_genesis.names)
-        prepared = prepare_chain(settings, task, (trainers, validators), shards)
+        prepared = prepare_chain(settings, workload, (trainers, validators), shards)
 
     prepared = dataclasses.replace(prepared, secret_key_seed=secret_key_seed)
     if root is not None and stored_genesis is not None:
@@ -646,7 +646,7 @@ def prepare_run(
         )
         prepared = _adopt_first_model(root, prepared, stored_genesis)
         validate_same_run(root, prepared)
-        validate_same_task(root, prepared, shards)
+        validate_same_task(root, prepared, learners)
     get_monitored(prepared.genesis, settings.monitor)  # raises for an unknown metric, before anything is written
 
     # If memory is scarce, the first model is kept in a file.
@@ -704,7 +704,7 @@ def validate_same_run(root: Path, prepared: PreparedChain) -> None:
     if genesis == prepared.genesis:
         return
 
-    validate_same_model(prepared.task, genesis)  # its message names the difference
+    validate_same_model(prepared.workload, genesis)  # its message names the difference
     raise UsageError(
         f"The run in {root} was started with other settings, seed or model; "
         "resume it with its own settings, start a new run with --new, or choose another --dir."
@@ -746,7 +746,7 @@ def open_stores(
         yield stores if has_room(prepared.genesis, settings.trainers) else move_to_disk(stores)
         return
 
-    settings = fit_training(settings, prepared.task)  # store the learning rate that is really used
+    settings = fit_training(settings, prepared.workload)  # store the learning rate that is really used
     settings = note_codec_reason(settings, prepared.settings)
     if scenario is not None or not is_run_directory(root):
         validate_room(root)

@@ -18,10 +18,10 @@ from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import expand_path
 from flobc.config.yaml_loader import SourceFile, parse_document
 from flobc.errors import ParameterError, UsageError
-from flobc.learning.task_api.calls import assign_all_nodes
-from flobc.learning.task_api.task import Task
+from flobc.learning.learners.port import Workload
+from flobc.learning.learners.shards import Shards
 from flobc.learning.user_code.plugins import pin_function
-from flobc.preparation.data_shards import Shards, find_common_examples
+from flobc.preparation.data_shards import find_common_examples
 from flobc.preparation.genesis_builder import PreparedChain, build_genesis, derive_identities, find_agreements
 from flobc.preparation.member_names import name_members
 from flobc.preparation.resolve import fit_to_model, resolve, set_members
@@ -191,7 +191,7 @@ class SimulationSpec:
 
     scenario: Scenario
     settings: ResolvedSettings
-    task: Task = dataclasses.field(compare=False, repr=False)
+    workload: Workload = dataclasses.field(compare=False, repr=False)
     text: str = ""
 
 
@@ -199,7 +199,7 @@ def load_simulation(
     scenario: Path | str | Mapping[str, Any],
     changes: Given | None = None,
     data_directory: Path | None = None,
-    task: Task | None = None,
+    workload: Workload | None = None,
 ) -> SimulationSpec:
     """Load and check a scenario.
 
@@ -207,14 +207,14 @@ def load_simulation(
         scenario: A file's path, or a dictionary with the same keys.
         changes: Values that replace those of the scenario's parameters.
         data_directory: Where data sets are, if the scenario names no directory.
-        task: Replaces the task that the scenario names.
+        workload: Replaces the task that the scenario names.
 
     Raises:
         DataError: If the file cannot be read.
         UsageError: If the scenario is invalid. The message names the file, line and key.
     """
     name, text = load_scenario_text(scenario)
-    return read_simulation(name, text, changes, data_directory, task)
+    return read_simulation(name, text, changes, data_directory, workload)
 
 
 def load_scenario_text(scenario: Path | str | Mapping[str, Any]) -> tuple[str, str]:
@@ -236,7 +236,11 @@ def _spell_value(value: Any) -> str:
 
 
 def read_simulation(
-    name: str, text: str, changes: Given | None = None, data_directory: Path | None = None, task: Task | None = None
+    name: str,
+    text: str,
+    changes: Given | None = None,
+    data_directory: Path | None = None,
+    workload: Workload | None = None,
 ) -> SimulationSpec:
     """Parse and check the YAML of a scenario.
 
@@ -245,13 +249,13 @@ def read_simulation(
         text: Its content.
         changes: Values that replace those of the scenario's parameters.
         data_directory: Where data sets are, if the scenario names no directory.
-        task: Replaces the task that the scenario names.
+        workload: Replaces the task that the scenario names.
 
     Raises:
         UsageError: If the scenario is invalid. The message names the file, line and key.
     """
     source, root = parse_document(name, text)
-    return dataclasses.replace(check_simulation(source, root, changes, data_directory, task), text=text)
+    return dataclasses.replace(check_simulation(source, root, changes, data_directory, workload), text=text)
 
 
 def check_simulation(
@@ -259,7 +263,7 @@ def check_simulation(
     root: yaml_loader.Node,
     changes: Given | None = None,
     data_directory: Path | None = None,
-    task: Task | None = None,
+    workload: Workload | None = None,
 ) -> SimulationSpec:
     """Check a parsed scenario, and resolve its settings.
 
@@ -268,7 +272,7 @@ def check_simulation(
         root: The root node of the file.
         changes: Values that replace those of the scenario's parameters.
         data_directory: Where data sets are, if the scenario names no directory.
-        task: Replaces the task that the scenario names.
+        workload: Replaces the task that the scenario names.
 
     Raises:
         UsageError: If the scenario is invalid. The message names the file, line and key.
@@ -279,7 +283,7 @@ def check_simulation(
     chosen_values = {**defaults, **scenario.given, **changes}
 
     try:
-        settings, task = resolve(chosen_values, task, purpose="simulation")
+        settings, workload = resolve(chosen_values, workload, purpose="simulation")
     except ParameterError as error:
         parameter_name = error.parameter.partition(".")[0]
         if parameter_name in changes:  # the mistake is not in the file
@@ -292,11 +296,11 @@ def check_simulation(
         source.require(not scenario.attacks.trainers, "attacks.trainers", sentence)
         read_attacks(settings)  # raises here, so that a mistake in --attack is not blamed on the file
     check_scenario(scenario, settings, source)
-    return SimulationSpec(scenario, settings, task)
+    return SimulationSpec(scenario, settings, workload)
 
 
 def prepare_simulation(
-    simulation: SimulationSpec, task: Task, shards: Shards | None = None, secret_key_seed: int | None = None
+    simulation: SimulationSpec, workload: Workload, shards: Shards | None = None, secret_key_seed: int | None = None
 ) -> PreparedChain:
     """Return the keys, the genesis and the first model. The genesis lacks the nodes that must be admitted later."""
     settings = simulation.settings
@@ -311,13 +315,14 @@ def prepare_simulation(
     first_trainers = [key.public_key for index, key in enumerate(trainers) if index not in late_trainers]
     first_validators = [key.public_key for index, key in enumerate(validators) if index not in late_validators]
 
-    assign_all_nodes(task)
     names = name_members(trainers, validators, shards)
-    agreements = find_agreements(settings, task, trainers, shards)
-    common = find_common_examples(settings, task) if shards is None else shards.common_examples
-    genesis, initial_model = build_genesis(settings, task, first_trainers, first_validators, agreements, names, common)
+    agreements = find_agreements(settings, workload, trainers, shards)
+    common = find_common_examples(settings, workload.row_task) if shards is None else shards.common_examples
+    genesis, initial_model = build_genesis(
+        settings, workload, first_trainers, first_validators, agreements, names, common
+    )
     if genesis.params.privacy.noise and secret_key_seed is None:
         genesis = dataclasses.replace(genesis, salt=mark_seeded_noise(genesis.salt))
 
-    fitted_settings = fit_to_model(settings, task, genesis.model)
-    return PreparedChain(task, fitted_settings, genesis, initial_model, trainers, validators, names, common)
+    fitted_settings = fit_to_model(settings, workload, genesis.model)
+    return PreparedChain(workload, fitted_settings, genesis, initial_model, trainers, validators, names, common)

@@ -18,11 +18,11 @@ from flobc.chain.machine_info import describe_machine
 from flobc.chain.run_directory import load_height
 from flobc.errors import UsageError
 from flobc.learning.frameworks.thread_limits import limited_threads
-from flobc.learning.task_api.calls import measure
-from flobc.learning.task_api.capabilities import ExplainedTask, ProcessTask, has_capability
+from flobc.learning.learners.models import read_vector
+from flobc.learning.learners.port import Learners
+from flobc.learning.task_api.calls import has_encoding
 from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.node.joint_score_measurement import train_briefly
-from flobc.preparation.data_shards import Shards
 from flobc.preparation.genesis_builder import PreparedChain
 
 logger = logging.getLogger(__name__)
@@ -34,21 +34,21 @@ _TOLERANCE = 1e-6
 Fingerprint = dict[str, float]
 
 
-def record_fingerprint(root: Path, prepared: PreparedChain, shards: Shards) -> None:
+def record_fingerprint(root: Path, prepared: PreparedChain, learners: Learners) -> None:
     """Store the task's fingerprint in the directory of a run that has no blocks yet.
 
     Nothing is stored for a script, or for a task with a stored encoding, which has digests of its data instead.
     """
-    if has_capability(prepared.task, ProcessTask):  # a trial training would use up steps of the first trainer's script
+    if not prepared.workload.is_repeatable:  # a trial training would use up steps of the first trainer's script
         return
-    if load_height(root) or has_capability(prepared.task, ExplainedTask):
+    if load_height(root) or has_encoding(prepared.workload.row_task):
         return
 
-    file_content = {"machine": _describe_machine(prepared), "fingerprint": _compute_fingerprint(prepared, shards)}
+    file_content = {"machine": _describe_machine(prepared), "fingerprint": _compute_fingerprint(prepared, learners)}
     write_atomically(root / _FINGERPRINT_FILE, [json.dumps(file_content, indent=1).encode(), b"\n"])
 
 
-def validate_same_task(root: Path, prepared: PreparedChain, shards: Shards) -> None:
+def validate_same_task(root: Path, prepared: PreparedChain, learners: Learners) -> None:
     """Check that the task computes what it did when the run began. Warn if a difference may have another cause.
 
     Raises:
@@ -59,14 +59,14 @@ def validate_same_task(root: Path, prepared: PreparedChain, shards: Shards) -> N
     if file_content is None or not load_height(root):
         return
     old_machine, old_fingerprint = file_content
-    new_fingerprint = _compute_fingerprint(prepared, shards)
+    new_fingerprint = _compute_fingerprint(prepared, learners)
 
     unmatched_names = sorted(old_fingerprint.keys() ^ new_fingerprint.keys())
     if unmatched_names:
         logger.warning(
             "The task %s has changed since the run in %s began: %s was measured only then or only now. Earlier rounds "
             "keep their metrics, and blocks their metric; for new ones, choose another directory.",
-            prepared.task.name,
+            prepared.workload.name,
             root,
             unmatched_names[0],
         )
@@ -76,7 +76,7 @@ def validate_same_task(root: Path, prepared: PreparedChain, shards: Shards) -> N
         return
 
     difference_text = (
-        f"The task {prepared.task.name} differs from the one with which the run in {root} began: {name} is "
+        f"The task {prepared.workload.name} differs from the one with which the run in {root} began: {name} is "
         f"{new_fingerprint[name]:.7g}, but was {old_fingerprint[name]:.7g}"
     )
     # Refuse only if neither the machine nor chance explains the difference. A second computation shows chance.
@@ -84,7 +84,7 @@ def validate_same_task(root: Path, prepared: PreparedChain, shards: Shards) -> N
         logger.warning(
             "%s. The run continues, because another machine or other packages may be the cause.", difference_text
         )
-    elif _find_difference({name: new_fingerprint[name]}, _compute_fingerprint(prepared, shards)):
+    elif _find_difference({name: new_fingerprint[name]}, _compute_fingerprint(prepared, learners)):
         logger.warning("%s. The run continues, because the task's results vary from call to call.", difference_text)
     else:
         raise UsageError(
@@ -92,30 +92,30 @@ def validate_same_task(root: Path, prepared: PreparedChain, shards: Shards) -> N
         )
 
 
-def _compute_fingerprint(prepared: PreparedChain, shards: Shards) -> Fingerprint:
+def _compute_fingerprint(prepared: PreparedChain, learners: Learners) -> Fingerprint:
     """Return the task's fingerprint: numbers from evaluating, testing and briefly training the first model.
 
     The keys are phrases, because messages quote them.
     """
-    task = prepared.task
+    workload = prepared.workload
     model = prepared.initial_model
 
     # With differential privacy, the stored numbers must not depend on training examples, because they have no noise.
     if prepared.genesis.params.privacy.noise:
-        shard = shards.validators[0]
-        settings = task.default_settings
+        learner = learners.validators[0]
+        settings = workload.default_settings
     else:
-        shard = shards.trainers[0]
+        learner = learners.trainers[0]
         settings = decode_train_settings(prepared.genesis.training)
 
     with limited_threads(), np.errstate(all="ignore"):
-        trial_update = train_briefly(task, model, shard, replace(settings, round=1), seed=0) - model
-        test_metrics = measure(task, model, shards.test) if len(shards.test) else {}
+        trial_update = read_vector(train_briefly(learner, model, replace(settings, round=1), seed=0)) - model
+        test_metrics = learners.test.measure(model) if learners.test.size else {}
         return {
-            "the number of examples in the first shard": len(shard),
-            "the first model's loss": float(task.evaluate(model, shards.validators[0]).loss),
+            "the number of examples in the first shard": learner.size,
+            "the first model's loss": float(learners.validators[0].evaluate(model).loss),
             "the norm of a trial update": float(np.linalg.norm(trial_update)),
-            "the model's own learning rate": task.model_info().learning_rate or 0.0,
+            "the model's own learning rate": workload.model_info().learning_rate or 0.0,
             **{f"the first model's {name} on the test set": float(value) for name, value in test_metrics.items()},
         }
 

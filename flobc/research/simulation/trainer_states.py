@@ -2,13 +2,11 @@
 
 import tempfile
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 
 from flobc.adapters.filesystem.local_states import FileLocalStates
-from flobc.learning.task_api.calls import is_stateful
-from flobc.learning.task_api.capabilities import FeedbackTask, RoundTestingTask, has_capability
-from flobc.learning.task_api.task import Examples, Task, Vector
+from flobc.learning.learners.port import Workload
+from flobc.learning.task_api.task import Vector
 
 
 class TrainerStates:
@@ -19,25 +17,23 @@ class TrainerStates:
         feedback: The results of the evaluations of the models 1, 2 and so on, if the task uses them.
     """
 
-    def __init__(self, task: Task, directory: Path | None, trainers: int) -> None:
-        self._task = task
+    def __init__(self, workload: Workload, directory: Path | None, trainers: int) -> None:
+        self._workload = workload
         self._num_trainers = trainers
         self._temporary_directory = None
         self.files = None
         self.feedback: list[bytes] = []
 
-        if is_stateful(task):
+        if workload.keeps_state:
             if directory is None:
                 self._temporary_directory = tempfile.TemporaryDirectory(prefix="flobc-states-")
                 directory = Path(self._temporary_directory.name)
             self.files = FileLocalStates(directory, fsync=self._temporary_directory is None)
 
-    def choose_test(self, height: int) -> Callable[[Vector, Examples], dict[str, float]] | None:
-        """Return the task's own test of the round ``height``, or None if the ordinary test applies."""
-        if not has_capability(self._task, RoundTestingTask):
-            return None
-        states = [] if self.files is None else self._read_states(self.files, height)
-        return partial(self._task.measure_round, height=height, states=states)
+    def read(self, height: int) -> list[bytes]:
+        """Return each trainer's state after the round ``height``, or nothing if trainers keep none."""
+        files = self.files
+        return [] if files is None else [files.read(trainer, height + 1) for trainer in range(self._num_trainers)]
 
     def store_feedback(self, height: int, load_model: Callable[[], Vector]) -> None:
         """Append the evaluation results of all models up to ``height`` to ``feedback``, if the task uses them.
@@ -45,21 +41,16 @@ class TrainerStates:
         Stored results are read from the files. If the model of ``height`` has none, it is evaluated now and its results
         are stored. An earlier model without stored results gets empty bytes.
         """
-        task = self._task
-        if self.files is None or not has_capability(task, FeedbackTask) or not task.get_feedback_receiver():
+        workload = self._workload
+        if self.files is None or not workload.get_feedback_receiver():
             return
 
         for missing_height in range(len(self.feedback) + 1, height + 1):
             results = self.files.read_feedback(missing_height)
             if results is None and missing_height == height:
-                results = task.compute_feedback(
-                    load_model(), tuple(self.feedback), self._read_states(self.files, height)
-                )
+                results = workload.compute_feedback(load_model(), tuple(self.feedback), self.read(height))
                 self.files.write_feedback(height, results)
             self.feedback.append(results or b"")
-
-    def _read_states(self, files: FileLocalStates, height: int) -> list[bytes]:
-        return [files.read(trainer, height + 1) for trainer in range(self._num_trainers)]
 
     def close(self) -> None:
         """Delete the temporary directory."""

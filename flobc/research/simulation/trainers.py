@@ -6,14 +6,12 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from flobc.learning.task_api.calls import prefers_many
-from flobc.learning.task_api.capabilities import ProcessTask, has_capability
+from flobc.learning.learners.port import Learners
 from flobc.learning.task_api.stopping import StopSignal
-from flobc.learning.task_api.task import Examples, TrainSettings, Vector
+from flobc.learning.task_api.task import TrainSettings, Vector
 from flobc.node.batched_training import Finish, train_batch
 from flobc.node.chain_followers import Environment, Follower
-from flobc.node.learning_engine import LearningEngine
-from flobc.node.local_update import TrainedUpdate, Training
+from flobc.node.local_update import TrainedUpdate, Training, TrainingEngine
 from flobc.node.trainer import TrainerContext, TrainerNode, TrainerSpec
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import ModelStore, Payload
@@ -84,18 +82,17 @@ class TrainingPool:
     time. All its steps take equally long. One that cannot be stopped is a single step.
     """
 
-    def __init__(self, engine: LearningEngine, clock: Scheduler, *, is_virtual: bool = True) -> None:
+    def __init__(self, engine: TrainingEngine, clock: Scheduler, *, is_virtual: bool = True) -> None:
         self._is_virtual = is_virtual
         self._engine = engine
         self._clock = clock
         self._groups: dict[_Group, _Queue] = {}
-        self._runs_scripts = has_capability(engine.task, ProcessTask)
 
         # The steps of the last complete training, by the size of its shard, and of any size.
         self._steps_by_size: dict[int, int] = {}
         self._last_steps = 1
 
-        model_size = max(1, engine.genesis.model.size)
+        model_size = max(1, engine.coding.layout.size)
         self._pass_size = min(MAX_PASS_MODELS, max(2, MAX_PASS_FLOATS // model_size))
         self._block_size = max(self._pass_size, MAX_BLOCK_FLOATS // model_size)
 
@@ -136,7 +133,7 @@ class TrainingPool:
 
         # The training is assumed to have as many steps as the last complete one, and all of them take equally long.
         training = pending.training
-        total_steps = self._steps_by_size.get(len(training.shard), self._last_steps)
+        total_steps = self._steps_by_size.get(training.learner.size, self._last_steps)
         duration_ms = pending.due_ms - pending.started_ms
         elapsed_ms = self._clock.now_ms - pending.started_ms
         steps_begun = max(1, divide_up(elapsed_ms * total_steps, duration_ms))
@@ -193,8 +190,8 @@ class TrainingPool:
             del self._groups[group]
 
         # Group similar shards, because in one pass all models take as many steps as the longest.
-        block.sort(key=lambda pending: len(pending.training.shard))
-        is_batched = bool(block) and prefers_many(self._engine.task, block[0].training.shard)
+        block.sort(key=lambda pending: pending.training.learner.size)
+        is_batched = bool(block) and block[0].training.learner.prefers_batches
         pass_size = self._pass_size if is_batched else 1
         for start in range(0, len(block), pass_size):
             self._submit(block[start : start + pass_size])
@@ -209,7 +206,7 @@ class TrainingPool:
             return True
 
         may_be_recomputed = pending.training.start is not None and pending.training.stop is None
-        return not (self._runs_scripts and may_be_recomputed)
+        return pending.training.learner.workload.is_repeatable or not may_be_recomputed
 
     def _submit(self, pending_trainings: list[_PendingTraining]) -> None:
         """Compute trainings in one job, and deliver each result at the time at which it is due."""
@@ -221,7 +218,7 @@ class TrainingPool:
             for pending, outcome in zip(pending_trainings, outcomes, strict=True):
                 result, steps = outcome or (None, 0)
                 if steps and pending.training.stop is None:  # ``_stop`` needs the length of a complete training
-                    self._steps_by_size[len(pending.training.shard)] = steps
+                    self._steps_by_size[pending.training.learner.size] = steps
                     self._last_steps = steps
 
                 delay_ms = pending.due_ms - self._clock.now_ms
@@ -252,7 +249,7 @@ class Trainers:
     Attributes:
         context: What all trainers' nodes share.
         identities: Each trainer's key, by its number.
-        shards: Each trainer's examples, by its number.
+        learners: Has each trainer's learner.
         adversary: Turns some trainers into attackers.
         clock: The simulation's clock.
         speeds: The virtual duration of each training.
@@ -267,7 +264,7 @@ class Trainers:
 
     context: TrainerContext
     identities: Sequence[Identity]
-    shards: Sequence[Examples]
+    learners: Learners
     adversary: Adversary
     clock: Scheduler
     speeds: Speeds
@@ -362,7 +359,7 @@ class _AwakeTrainer(Follower):
         spec = TrainerSpec(
             index,
             trainers.identities[index],
-            trainers.shards[index],
+            trainers.learners.get_trainer(index),
             signed=signed,
             join=trainers.build_join(index),
             residuals=trainers.open_residuals(index),

@@ -13,13 +13,14 @@ from flobc.chain.first_model import starts_from_model
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.disclosure import FEWEST_PERSONS, protect_encoding
 from flobc.learning.data.loaded_data import TableRows
+from flobc.learning.data.origin import read_origin
 from flobc.learning.data.table_encoding import read_encoding
 from flobc.preparation.data_shards import list_left_out
 from flobc.research.simulation.run_result import RunResult
 from flobc.studies.page.results_page import FILES
 from flobc.studies.results.disclosure import release
 from flobc.studies.results.figures import Rows
-from flobc.studies.results.measuring import SiteData, read_origin
+from flobc.studies.results.measuring import SiteData
 from flobc.studies.results.methods import describe_inputs, describe_split, describe_task, describe_training
 from flobc.studies.results.results import Results, SiteResult
 
@@ -41,13 +42,13 @@ def measure_run(run: RunResult, title: str, *, with_alone: bool) -> Results:
         NotFoundError: If that model was deleted.
     """
     splits = run.splits
-    if splits is None or splits.groups is None or splits.test_groups is None:
+    if run.shards is None or splits is None or splits.groups is None or splits.test_groups is None:
         raise UsageError("The task does not name the site of each training and test example.")
     site_names = np.union1d(splits.groups, splits.test_groups).tolist()
     if len(site_names) > MOST_SITES:
         raise UsageError(f"The data has {len(site_names)} sites, but a page holds at most {MOST_SITES}.")
 
-    task = run.prepared.task
+    task = run.shards.task
     reader = run.open_chain()
     height = choose_height(reader)
     vector = read_model(reader, height)

@@ -13,8 +13,7 @@ import numpy as np
 from flobc.learning.data.column_encoding import Numbers, read_categories
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.table_encoding import TableEncoding
-from flobc.learning.task_api.capabilities import Outcomes
-from flobc.learning.task_api.task import Examples, Indices
+from flobc.learning.task_api.task import Examples, Indices, Outcomes
 
 _FEW_INPUTS = 8
 """With more categories, a table has over a thousand unknown counts, and a report some dozen rounded equations."""

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any
 
 import numpy as np
 
@@ -14,12 +14,13 @@ from flobc.learning.data.chats import CHATS
 from flobc.learning.data.disclosure import count_needed_for_mean
 from flobc.learning.data.loaded_data import TableRows, build_data_options
 from flobc.learning.data.loader import load_own
+from flobc.learning.data.origin import Origin, read_origin
 from flobc.learning.data.site_results import train_alone
 from flobc.learning.data.table_encoding import TableEncoding, read_encoding
 from flobc.learning.data.task_uri import TaskUri, has_time, list_classes, resolve
-from flobc.learning.task_api.calls import evaluate_with_metric, get_chain_metric
-from flobc.learning.task_api.capabilities import Outcomes, PredictingTask, has_capability, has_members
-from flobc.learning.task_api.task import Examples, Indices, Splits, Task, TrainSettings, Vector, concatenate
+from flobc.learning.learners.port import Learner
+from flobc.learning.task_api.calls import get_chain_metric, predict_outcomes
+from flobc.learning.task_api.task import Examples, Indices, Outcomes, Splits, Task, TrainSettings, Vector, concatenate
 from flobc.protocol.chain_metric import ChainMetric
 from flobc.protocol.genesis import ModelSpec
 from flobc.studies.results.cohort import (
@@ -52,9 +53,6 @@ _MAX_CHEAP_WEIGHTS = 20_000
 _USUAL_METRICS = ("accuracy", "roc_auc", "r2", "concordance_index")
 """The metrics of the outcome's kind supersede a chain's metric with one of these names."""
 
-Origin = TableRows | tuple[Indices, ...]
-"""Whose the examples are: their table, or the persons of each part. If it is empty, each example is a person."""
-
 
 @dataclass(frozen=True, eq=False)
 class Alone:
@@ -62,16 +60,6 @@ class Alone:
 
     first: Vector
     rounds: Sequence[TrainSettings]
-
-
-class _TaskWithoutCode(Protocol):
-    def get_encoding(self) -> Mapping[str, Any]: ...
-
-    def read_rows(self) -> TableRows | None: ...
-
-
-class _TaskWithPersons(Protocol):
-    def get_persons(self) -> tuple[Indices, ...]: ...
 
 
 def is_cheap_alone(model: ModelSpec) -> bool:
@@ -123,13 +111,12 @@ def measure_site(
 
 
 def measure_script(
-    task: Task, validation: Examples, vector: Vector, *, metric: ChainMetric | None, trained: int, min_patients: int
+    validator: Learner, vector: Vector, *, metric: ChainMetric | None, trained: int, min_patients: int
 ) -> SiteFigures:
     """Return the one metric that a validator's script gives the model (RESULTS-20).
 
     Args:
-        task: The script, as a validator runs it.
-        validation: The examples that the script evaluates.
+        validator: The site's validator.
         vector: The model, (D,).
         metric: The chain's metric. With None, the loss is measured.
         trained: The number of examples of the site's trainer.
@@ -141,7 +128,7 @@ def measure_script(
     from flobc.studies.results.performance import LOSS  # noqa: PLC0415 - scipy loads slowly
 
     metric = metric or LOSS
-    evaluation, value = evaluate_with_metric(task, vector, validation, metric.name)
+    evaluation, value = validator.evaluate_with_metric(vector, metric.name)
     num_validated = evaluation.examples
 
     flow = Flow(patients=trained + num_validated, train=trained, validation=num_validated, test=0)
@@ -159,15 +146,6 @@ def measure_script(
         is_higher_better=metric.higher_is_better,
     )
     return build_figures(performance=performance)
-
-
-def read_origin(task: Task) -> tuple[Mapping[str, Any], Origin]:
-    """Return the encoding and the origin of the data of a no-code task. For other tasks, both are empty."""
-    if not has_members(task, _TaskWithoutCode):
-        return {}, ()
-    if has_members(task, _TaskWithPersons):
-        return task.get_encoding(), task.get_persons()
-    return task.get_encoding(), task.read_rows() or ()
 
 
 class SiteData:
@@ -313,13 +291,10 @@ class SiteData:
 
         Numeric outcomes are in their original unit.
         """
-        if not has_capability(task, PredictingTask):
-            return None
-
         outcomes_by_part: list[Outcomes] = []
         # Begin with the test part, which is usually the smallest, in case the task turns out to give no predictions.
         for part in filter(len, reversed(parts)):
-            outcomes = task.predict_outcomes(vector, part)
+            outcomes = predict_outcomes(task, vector, part)
             if outcomes is None:
                 return None
             outcomes_by_part.insert(0, outcomes)

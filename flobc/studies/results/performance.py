@@ -11,8 +11,7 @@ from scipy import special
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.disclosure import count_needed_for_mean
 from flobc.learning.task_api.calls import evaluate_with_metric
-from flobc.learning.task_api.capabilities import Outcomes
-from flobc.learning.task_api.task import DatasetExamples, Examples, Indices, Task, Vector
+from flobc.learning.task_api.task import DatasetExamples, Examples, Indices, Outcomes, Task, Vector
 from flobc.protocol.chain_metric import ChainMetric
 from flobc.studies.results import estimators
 from flobc.studies.results.cohort import count_classes, count_persons, limit_outliers, shows_few_patients

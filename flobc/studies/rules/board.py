@@ -14,8 +14,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
 from flobc.errors import MAX_QUOTED, DataError, RemoteProtocolError, UsageError
+from flobc.learning.learners.site_fit import Fit, find_unserved
 from flobc.learning.task_api.model_spec import is_same_model
-from flobc.learning.task_api.site_fit import Fit, find_unserved
 from flobc.protocol.encoding import decode
 from flobc.studies.rules.reports import (
     STRANGER,

@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from flobc.learning.task_api.site_fit import Fit
+from flobc.learning.learners.site_fit import Fit
 from flobc.studies.results.figures import SiteFigures
 from flobc.studies.results.patient_sets import SketchedFigures
 

@@ -1,6 +1,6 @@
 """What a site says about its fit to a study's first model (STUDY-35)."""
 
-from flobc.learning.task_api.site_fit import MOST_EXAMPLES
+from flobc.learning.learners.site_fit import MOST_EXAMPLES
 from flobc.protocol.params import is_trust_by_evidence
 from flobc.studies.rules.checks import Check
 from flobc.studies.rules.policy import DatasetPolicy

@@ -17,7 +17,8 @@ from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import FROM_DATA, NO_COMMON_EXAMPLES
 from flobc.errors import DataError, UsageError, describe_origin
 from flobc.learning.data.task_uri import list_classes
-from flobc.learning.task_api.capabilities import ExplainedTask, FileReadingTask, has_capability
+from flobc.learning.learners.port import Workload
+from flobc.learning.task_api.calls import can_read_files, has_encoding
 from flobc.learning.task_api.common_examples import (
     CommonExamples,
     build_common_examples,
@@ -26,7 +27,7 @@ from flobc.learning.task_api.common_examples import (
 )
 from flobc.learning.task_api.task import DatasetExamples, Examples, Task, concatenate
 from flobc.node.seeds import derive_seed
-from flobc.preparation.data_shards import find_common_examples, find_source
+from flobc.preparation.data_shards import find_common_examples, find_source, require_rows
 from flobc.study_proof.records import MAX_RECORD_BYTES, Proposal
 from flobc.text.formatting import show_size
 
@@ -41,7 +42,7 @@ _MAX_UNPACKED_BYTES = 100 * MAX_RECORD_BYTES
 
 
 def choose_common_examples(
-    source: str | None, public_examples: Path | None, settings: ResolvedSettings, task: Task
+    source: str | None, public_examples: Path | None, settings: ResolvedSettings, workload: Workload
 ) -> CommonExamples | None:
     """Return the common examples of a training, or None, and warn that all members will see them.
 
@@ -49,7 +50,7 @@ def choose_common_examples(
         source: The value of ``--common-examples``, with an absolute path, or None if the proposer gave none.
         public_examples: The path of ``--data``, unless that is a data set of the site.
         settings: The study's settings. Their data directory has ``public_examples``, if there are any.
-        task: The study's task, which reads the examples.
+        workload: The study's workload, whose task reads the examples.
 
     Raises:
         UsageError: If the proposer asked for examples that are missing, unreadable, too large, or lack a class.
@@ -57,6 +58,7 @@ def choose_common_examples(
     if source in (None, NO_COMMON_EXAMPLES):
         return None
 
+    task = require_rows(workload, "--common-examples")
     if source != FROM_DATA:
         common = find_common_examples(settings, task, override=source)
     elif public_examples is not None:
@@ -102,7 +104,7 @@ def read_common_examples(proposal: Proposal) -> CommonExamples:
 def _read_public_examples(settings: ResolvedSettings, task: Task, path: Path) -> Examples:
     """Return the examples of ``--data``, which is at ``path``."""
     source = find_source(settings.data_directory, settings.seed)
-    if has_capability(task, FileReadingTask):
+    if can_read_files(task):
         return task.read_examples(source, path)
 
     # The public examples may be few, so two splits are joined. One alone might lack a class.
@@ -115,7 +117,7 @@ def _read_public_examples(settings: ResolvedSettings, task: Task, path: Path) ->
 
 def _require_all_classes(common: CommonExamples, task: Task) -> None:
     """Raise UsageError if the examples lack a class of a no-code task, because the review would overstate them."""
-    classes = list_classes(task.get_encoding()) if has_capability(task, ExplainedTask) else []
+    classes = list_classes(task.get_encoding()) if has_encoding(task) else []
     missing_classes = [name for number, name in enumerate(classes) if number not in common.classes]
     if missing_classes:
         raise UsageError(f"The common examples lack the class {missing_classes[0]!r}; give examples of every class.")

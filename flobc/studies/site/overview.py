@@ -9,7 +9,7 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from flobc.analysis.site_table import SiteTable
 from flobc.learning.data.disclosure import FEWEST_PERSONS
-from flobc.learning.task_api.site_fit import Fit
+from flobc.learning.learners.site_fit import Fit
 from flobc.ports.sites import Queue
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.versions import PROTOCOL_VERSION, is_current_protocol

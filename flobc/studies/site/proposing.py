@@ -15,7 +15,6 @@ from flobc.config.value_types import NO_COMMON_EXAMPLES
 from flobc.errors import UsageError
 from flobc.learning.data.task_uri import TaskUri
 from flobc.learning.frameworks.script.common_values import require_public
-from flobc.learning.task_api.capabilities import PartitionedTask, has_capability
 from flobc.learning.task_api.common_examples import encode_common_examples
 from flobc.learning.task_api.computed_tensors import compute_sketch
 from flobc.learning.task_api.task import Vector
@@ -129,18 +128,18 @@ def build_proposal(
             "min_updates": min_sites,
             "min_attendance": 0,  # no plan could lower it, so only the minimum to which the sites consent may stop them
         }
-        settings, loaded_task = resolve({**_inherit_settings(origin), **given, **fixed_settings}, purpose="study")
-        can_compare = not has_capability(loaded_task, PartitionedTask)
+        settings, workload = resolve({**_inherit_settings(origin), **given, **fixed_settings}, purpose="study")
+        can_compare = workload.row_task is not None
         if terms.compare_alone and not can_compare:
-            raise UsageError(f"{loaded_task.name} shows no test examples to compare on; leave --compare-alone out.")
+            raise UsageError(f"{workload.name} shows no test examples to compare on; leave --compare-alone out.")
 
         common = None
         if terms.is_training:
-            common = choose_common_examples(terms.common_examples, sample.examples, settings, loaded_task)
+            common = choose_common_examples(terms.common_examples, sample.examples, settings, workload)
 
         # The genesis has no validators and trainers yet, because their keys come with the sites' consents.
-        genesis, first_model = build_genesis(settings, loaded_task, (), (), common_examples=common)
-        vectors = list_first_vectors(loaded_task, genesis, first_model)
+        genesis, first_model = build_genesis(settings, workload, (), (), common_examples=common)
+        vectors = list_first_vectors(workload, genesis, first_model)
         warn_of_single_step(settings.training, settings.params)
         code = find_task_code(task_name)
         files = {} if code is None else code.read_files()

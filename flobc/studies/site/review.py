@@ -24,7 +24,7 @@ from flobc.config.value_types import ValueType
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.table_encoding import read_encoding
 from flobc.learning.data.task_uri import PREFIX, parse_data_name
-from flobc.learning.task_api.site_fit import describe_unserved
+from flobc.learning.learners.site_fit import describe_unserved
 from flobc.learning.task_api.train_settings import OWN_OPTIMIZER, decode_train_settings
 from flobc.learning.user_code.importing import REQUIREMENTS
 from flobc.learning.user_code.task_names import is_script

@@ -14,7 +14,6 @@ from pathlib import Path
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.grpc import BlobClient, TlsSettings
 from flobc.errors import DataError, TransientError
-from flobc.learning.task_api.calls import closing_task
 from flobc.learning.task_api.task import Vector
 from flobc.protocol.genesis import Genesis
 from flobc_site.job import Job
@@ -50,7 +49,7 @@ def obtain_first_vectors(inputs: Path, data: Path, source: Source, store: Path |
         DataError: If no validator sends a vector, or one is not what the proposal has announced.
     """
     job = Job(inputs, data)
-    with closing_task(job.task):
+    with closing(job.workload):
         for digest in source.genesis.first_vectors:
             vector = job.find_first_vector(digest)
             if vector is None:

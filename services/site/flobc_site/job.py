@@ -11,7 +11,7 @@ import os
 import shutil
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
@@ -24,11 +24,13 @@ from flobc.adapters.filesystem.stores import FileModels
 from flobc.config import value_types
 from flobc.errors import DataError, FlobcError, describe_origin
 from flobc.host.process_memory import collecting_rarely, skip_last_collection
+from flobc.learning.data.origin import read_origin
 from flobc.learning.data.task_uri import TaskUri
 from flobc.learning.frameworks.pytorch.device import set_device
-from flobc.learning.privacy.dp_sgd import require_gradients
-from flobc.learning.task_api.calls import assign_node, closing_task, is_stateful
-from flobc.learning.task_api.capabilities import DataDependentTask, PartitionedTask, ProcessTask, has_capability
+from flobc.learning.learners.models import read_vector
+from flobc.learning.learners.port import DataPlan, Learner, Learners, OwnNode, TrainJob, Workload
+from flobc.learning.learners.shards import Shards
+from flobc.learning.learners.site_fit import Fit, choose_examples, measure_fit
 from flobc.learning.task_api.computed_tensors import (
     are_sketches_close,
     compute_sketch,
@@ -38,12 +40,11 @@ from flobc.learning.task_api.computed_tensors import (
 from flobc.learning.task_api.model_constants import list_mismatch_warnings, list_model_constants
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_spec import build_layout, list_unconfirmed
-from flobc.learning.task_api.site_fit import Fit, choose_examples, measure_fit
 from flobc.learning.task_api.split_overlap import describe_overlap
-from flobc.learning.task_api.task import Examples, Splits, Task, Vector
+from flobc.learning.task_api.task import Vector
 from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.learning.task_api.validation_budget import choose_sample, describe_sample, get_sample_size
-from flobc.learning.tasks.registry import get_agreed_task
+from flobc.learning.tasks.registry import get_agreed_workload
 from flobc.learning.user_code.importing import list_unmet
 from flobc.preparation.data_shards import describe_own_small_shards, find_source
 from flobc.preparation.genesis_builder import (
@@ -56,7 +57,7 @@ from flobc.preparation.held_out import hold_out
 from flobc.preparation.stored_encoding import differs_from_single_rows
 from flobc.protocol.encoding import decode
 from flobc.studies.results.figures import SiteFigures
-from flobc.studies.results.measuring import Alone, SiteData, describe_site, measure_script, measure_site, read_origin
+from flobc.studies.results.measuring import Alone, SiteData, describe_site, measure_script, measure_site
 from flobc.studies.rules.checks import MAX_SENTENCE, Check, Finding, Topic
 from flobc.studies.rules.recomputing import count_update_bytes
 from flobc.studies.site.job_folder import CHECK, CODE, JOB_PLAN, MODELS, PROPOSAL, JobPlan
@@ -132,9 +133,9 @@ class Job:
         return self._data_digest
 
     @cached_property
-    def task(self) -> Task:
+    def workload(self) -> Workload:
         """The study's task, with the trainer's data as its source. Its own code may raise anything."""
-        return self._open_task(TRAIN, "trainer")
+        return self._load_workload(self._plan_data(TRAIN, "trainer"), "trainer")
 
     def measure(self, vector: Vector | None) -> SiteFigures | None:
         """Return the site's exact statistics of a model, or of its data alone; None if the task shows no examples.
@@ -142,15 +143,16 @@ class Job:
         Args:
             vector: The model, of shape (D,), or None to describe only the data.
         """
-        if has_capability(self.task, ProcessTask) and vector is not None and self.plan.trains:
-            return self._measure_script(self.task, vector)
-        if has_capability(self.task, PartitionedTask):
-            return None
+        shards = self._learners.shards
+        if shards is None:
+            return self._measure_without_rows(vector) if vector is not None and self.plan.trains else None
 
+        tests_all = self.plan.is_external or not self.plan.trains
+        splits = shards.splits if tests_all else hold_out(None, shards.task, shards.splits).splits
         compares_with_local_training = vector is not None and self.plan.trains and self._proposal.compare_alone
         return measure_site(
-            self.task,
-            self._splits if self.plan.is_external or not self.plan.trains else self._hold_out(),
+            shards.task,
+            splits,
             vector,
             rows="all" if self.plan.is_external else "test",
             min_patients=self.plan.min_patients,
@@ -159,26 +161,20 @@ class Job:
 
     def groups_rows(self) -> bool:
         """Return whether the site's data may be divided otherwise than by FLoBC 3.0."""
-        return differs_from_single_rows(self.task, self._splits)
+        shards = self._learners.shards
+        return shards is not None and differs_from_single_rows(shards.task, shards.splits)
 
-    def _hold_out(self) -> Splits:
-        """Return the site's data without the test examples that are also training examples."""
-        return hold_out(None, self.task, self._splits).splits
+    def _measure_without_rows(self, vector: Vector) -> SiteFigures | None:
+        """Return what the site's validator measures, or None if only a training would tell the number of patients."""
+        num_trained = self._learners.trainers[0].count_examples()
+        if num_trained is None:
+            return None
+        self.workload.close()  # a device may have no room for a second model
 
-    def _measure_script(self, trainer: ProcessTask, vector: Vector) -> SiteFigures:
-        """Return the statistics of a model whose task is a training script, measured by a validator's copy of it."""
-        num_trained = trainer.count_training()
-        trainer.stop_processes()  # a device may have no room for a second model
-
-        task, splits = self._open_validator()
-        with closing_task(task):
+        validator = self._open_validator().validators[0]
+        with closing(validator.workload):
             return measure_script(
-                task,
-                splits.validation,
-                vector,
-                metric=self._genesis.metric,
-                trained=num_trained,
-                min_patients=self.plan.min_patients,
+                validator, vector, metric=self._genesis.metric, trained=num_trained, min_patients=self.plan.min_patients
             )
 
     def check(self) -> Check:
@@ -240,16 +236,17 @@ class Job:
         self._check_machine()
 
         with self._examining("packages"):
-            task = self.task
-        splits = self._splits
-        if self.plan.trains and not has_capability(task, PartitionedTask):
-            for sentence in describe_overlap(splits):
+            workload = self.workload
+        shards = self._learners.shards
+        trainer = self._learners.trainers[0]
+        if self.plan.trains and shards is not None:
+            for sentence in describe_overlap(shards.splits):
                 self._warn("data", sentence)
-            if warning := describe_own_small_shards(task, self._genesis, {"the training data": splits.train}):
+            if warning := describe_own_small_shards(self._genesis, {"the training data": trainer}):
                 self._warn("data", warning)
 
         with self._examining("training"):
-            self._rehearse(task)
+            self._rehearse(workload)
         with self._examining("model"):
             self._check_computed()
             first_model = self._first_model
@@ -260,8 +257,8 @@ class Job:
                     "patients, but another version of torch may also draw other ones; ask the proposer.",
                 )
 
-        with self._examining("training"), closing_task(task):
-            num_trained = self._try_training_step(first_model) if self.plan.trains and len(splits.train) else 0
+        with self._examining("training"), closing(workload):
+            num_trained = self._try_training_step(trainer, first_model) if self.plan.trains and trainer.size else 0
         return self._count_patients(num_trained)
 
     def _check_machine(self) -> None:
@@ -293,28 +290,30 @@ class Job:
                 raise DataError("The task keeps its examples to itself, so a site can only train with it.")
             return _build_check(figures)
 
-        if figures is None:
+        shards = self._learners.shards
+        if figures is None or shards is None:
             return self._count_validated(Check(patients=num_trained, trained=num_trained))
 
-        splits = self._splits
+        splits = shards.splits
         # With other data to validate on, the site has not counted the patients among its own validation examples.
         examples = choose_examples(splits.train, splits.train if self.plan.has_validation else splits.validation)
-        counts = _build_check(figures).model_copy(update={"fit": self._measure_fit(self.task, examples)})
+        fit = self._measure_fit(self._learners.test.with_examples(examples))
+        counts = _build_check(figures).model_copy(update={"fit": fit})
         if self.plan.has_validation:
             return self._count_validated(counts)
-        return self._limit_to_sample(counts, self.task, splits)
+        return self._limit_to_sample(counts, shards)
 
-    def _measure_fit(self, task: Task, examples: Examples) -> Fit | None:
-        return measure_fit(task, self._first_model, build_layout(self._genesis.model).trained, examples)
+    def _measure_fit(self, learner: Learner) -> Fit | None:
+        return measure_fit(learner, self._first_model, build_layout(self._genesis.model).trained)
 
-    def _rehearse(self, task: Task) -> None:
+    def _rehearse(self, workload: Workload) -> None:
         """Check that the task builds the proposal's model, and try to export that model before any training."""
-        validate_same_model(task, self._genesis)
-        constants = dict(task.model_info().constants)
-        for warning in list_mismatch_warnings(task.name, constants, list_model_constants(self._genesis.model)):
+        validate_same_model(workload, self._genesis)
+        constants = dict(workload.model_info().constants)
+        for warning in list_mismatch_warnings(workload.name, constants, list_model_constants(self._genesis.model)):
             self._warn("training", warning)
         source = find_source(self.find_data(TRAIN), self._proposal.seed)
-        rehearse_export(task, self._genesis.task, self._genesis.model, source)
+        rehearse_export(workload, self._genesis.task, self._genesis.model, source)
 
     def _check_computed(self) -> None:
         """Check the computed tensors that came with the proposal, and add a note if some digests are unconfirmed."""
@@ -324,53 +323,50 @@ class Job:
                 raise DataError("The proposal's frozen tensors are not those that its genesis names; ask the proposer.")
             self.require_computed(vector)
 
-        if names := list_unconfirmed(self.task.model_info(), self._genesis.model):
+        if names := list_unconfirmed(self.workload.model_info(), self._genesis.model):
             sentence = (
                 f"The digests of some frozen tensors, such as {names[0]}, are unconfirmed: this site computes other "
                 "bytes, and the chain stores none. Do not take these tensors from another party's folder."
             )
             self._findings.append(Finding(topic="model", level="note", sentence=sentence[:MAX_SENTENCE]))
 
-    def _try_training_step(self, first_model: Vector) -> int:
+    def _try_training_step(self, trainer: Learner, first_model: Vector) -> int:
         """Train on one batch, and return the number of examples that the task reports for this step."""
         if self._genesis.params.privacy.noise:
-            require_gradients(self.task)
+            self.workload.require_gradients()
         settings = replace(decode_train_settings(self._genesis.training), epochs=None, steps=1).at_round(0)
-        batch = self._splits.train[: settings.batch_size]
-        seed = 0
+        if trainer.rows is not None:
+            trainer = trainer.with_examples(trainer.rows[: settings.batch_size])
 
-        if is_stateful(self.task):
-            empty_state = b""
-            result, _ = self.task.train_with_state(first_model, batch, settings, seed, empty_state)
-        else:
-            result = self.task.train(first_model, batch, settings, seed)
-
-        if not np.isfinite(result.vector).all():
+        result = trainer.train(TrainJob(first_model, settings, seed=0))
+        if not np.isfinite(read_vector(result.model)).all():
             raise DataError("One training step gives weights that are not finite; check the data for missing values.")
         return result.examples
 
-    def _open_validator(self) -> tuple[Task, Splits]:
-        part = VALIDATION if self.plan.has_validation else TRAIN
-        task = self._open_task(part, "validator")
-        return task, self._load_splits(task, part)
+    def _open_validator(self) -> Learners:
+        plan = self._plan_data(VALIDATION if self.plan.has_validation else TRAIN, "validator")
+        return self._load_workload(plan, "validator").open(plan)
 
     def _count_validated(self, counts: Check) -> Check:
         """Return ``counts`` with the number of patients on which the site's validator would measure."""
-        task, splits = self._open_validator()
-        if has_capability(task, PartitionedTask):
-            examples = task.evaluate(self._first_model, splits.validation).examples
-            fit = None if self.plan.has_validation else self._measure_fit(task, splits.validation)
+        learners = self._open_validator()
+        shards = learners.shards
+        if shards is None:
+            validator = learners.validators[0]
+            examples = validator.evaluate(self._first_model).examples
+            fit = None if self.plan.has_validation else self._measure_fit(validator)
             return counts.model_copy(update={"validated": examples, "fit": fit})
 
-        figures = measure_site(task, splits, None, rows="test", min_patients=self.plan.min_patients)
+        figures = measure_site(shards.task, shards.splits, None, rows="test", min_patients=self.plan.min_patients)
         counts = counts.model_copy(update={"validated": _build_check(figures).validated})
-        return self._limit_to_sample(counts, task, splits)
+        return self._limit_to_sample(counts, shards)
 
-    def _limit_to_sample(self, counts: Check, task: Task, splits: Splits) -> Check:
+    def _limit_to_sample(self, counts: Check, shards: Shards) -> Check:
         """Return ``counts`` with only the sampled patients as validated, if the validator scores on a sample.
 
         The validator's losses are public, so a patient is hidden only among the patients of the sample.
         """
+        splits = shards.splits
         sample_size = get_sample_size(self._genesis)
         if sample_size is None or sample_size >= len(splits.validation):
             return counts
@@ -379,26 +375,24 @@ class Job:
             Finding(topic="size", level="note", sentence=f"In this study, {describe_sample(sample_size)}.")
         )
         rows = choose_sample(splits.validation, sample_size)
-        patients, classes = SiteData(splits, *read_origin(task)).count_sample(task, self._first_model, rows)
+        data = SiteData(splits, *read_origin(shards.task))
+        patients, classes = data.count_sample(shards.task, self._first_model, rows)
         return counts.model_copy(update={"validated": patients, "sampled_classes": classes})
 
-    def _open_task(self, part: str, role: str) -> Task:
-        """Return the study's task, set up for a node with this ``role`` that reads ``part``: TRAIN or VALIDATION."""
-        hardware = self.plan.choose_hardware(role)
-        _use_device(hardware)
-        task = get_agreed_task(self._genesis.task, self._genesis.code)
-        if has_capability(task, DataDependentTask):
-            task.describe_with(find_source(self.find_data(part), self._proposal.seed))
-        assign_node(task, role, 0, hardware["FLOBC_LAUNCHER"])
-        return task
+    def _plan_data(self, part: str, role: str) -> DataPlan:
+        """Return the plan of a node with this ``role`` that reads ``part``: TRAIN or VALIDATION."""
+        node = OwnNode(role, 0, self.plan.choose_hardware(role)["FLOBC_LAUNCHER"])
+        return DataPlan(find_source(self.find_data(part), self._proposal.seed), node=node)
 
-    def _load_splits(self, task: Task, part: str) -> Splits:
-        source = find_source(self.find_data(part), self._proposal.seed)
-        return task.load_partitions(source, 1) if has_capability(task, PartitionedTask) else task.load(source)
+    def _load_workload(self, plan: DataPlan, role: str) -> Workload:
+        _use_device(self.plan.choose_hardware(role))
+        workload = get_agreed_workload(self._genesis.task, self._genesis.code)
+        workload.describe_with(plan.source, plan.node)
+        return workload
 
     @cached_property
-    def _splits(self) -> Splits:
-        return self._load_splits(self.task, TRAIN)
+    def _learners(self) -> Learners:
+        return self.workload.open(self._plan_data(TRAIN, "trainer"))
 
     @cached_property
     def _first_model(self) -> Vector:
@@ -414,7 +408,7 @@ class Job:
 
     @cached_property
     def _built_model(self) -> Vector:
-        return compute_first_model(self.task, self._genesis.model, self._proposal.seed)
+        return compute_first_model(self.workload, self._genesis.model, self._proposal.seed)
 
     def _read_given(self, digest: bytes) -> Vector | None:
         """Return a first vector that came with the proposal or from the site, if it has this digest."""
@@ -454,7 +448,7 @@ class Job:
             return given
 
         is_model = digest == self._genesis.initial_model
-        built = self._built_model if is_model else pack_computed(self.task.model_info())
+        built = self._built_model if is_model else pack_computed(self.workload.model_info())
         return built if built is not None and self._has_digest(built, digest) else None
 
     def require_announced(self, first_model: Vector) -> None:
@@ -486,7 +480,7 @@ class Job:
         Raises:
             DataError: If a tensor does not match its digest, or differs from the task's own by more than rounding.
         """
-        if name := find_invalid_tensor(self._genesis.model, vector, self.task.model_info()):
+        if name := find_invalid_tensor(self._genesis.model, vector, self.workload.model_info()):
             raise DataError(
                 f"The study's frozen tensor {name} is not the one that its task computes. The chain would certify it, "
                 "so this site does not take part; ask the proposer."
@@ -495,7 +489,7 @@ class Job:
     def _plan_training_alone(self) -> Alone:
         """Return the start and the settings with which the site trains on its own data alone, for comparison."""
         is_private = self._genesis.params.privacy.noise  # a site alone needs no noise
-        settings = self.task.default_settings if is_private else decode_train_settings(self._genesis.training)
+        settings = self.workload.default_settings if is_private else decode_train_settings(self._genesis.training)
         return Alone(self._first_model, [settings.at_round(height) for height in range(self._proposal.rounds)])
 
 

@@ -42,7 +42,6 @@ from flobc.extras import has_extra
 from flobc.host.process_pool import ProcessPool
 from flobc.learning.frameworks.thread_limits import THREADS_VARIABLE
 from flobc.learning.task_api import common_examples
-from flobc.learning.task_api.calls import closing_task
 from flobc.learning.task_api.task import Vector
 from flobc.learning.user_code.task_names import is_script
 from flobc.model_export.export import export_folder
@@ -376,9 +375,9 @@ class Supervisor:
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir()
         try:
-            with closing(self._open_chain()) as reader, closing_task(self._job.task):
+            with closing(self._open_chain()) as reader, closing(self._job.workload):
                 height = choose_height(reader)
-                export_folder(reader, folder / MODEL, height, self._job.task)
+                export_folder(reader, folder / MODEL, height, self._job.workload)
                 export_chain(reader, folder / CHAIN, payloads=False)
                 measurement = self._measure(read_model(reader, height))
                 if self._recomputes:  # last, because the validator may be behind the ledger

@@ -16,7 +16,7 @@ from flobc.learning.task_api.task import Vector
 from flobc.node.local_update import TrainedUpdate, Training
 from flobc.node.trainer import TrainerContext, TrainerSpec, UpdateMaker, WrapTrainer
 from flobc.numerics.codecs.chunking import EncodedUpdate
-from flobc.preparation.data_shards import build_training_shards
+from flobc.preparation.node_learners import open_trainers
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import UpdateHeader
 from flobc.protocol.roles.duty_types import Train
@@ -124,9 +124,9 @@ def build_wrapper(settings: ExperimentSettings, wait: Callable[[float], object])
 
     def wrap(trainer: TrainerSpec, context: TrainerContext) -> TrainerSpec:
         if (attack := _find_own(attacks, trainer.index)) is not None:
-            task = context.engine.task
-            get_shards = partial(build_training_shards, task, settings.get_shard_assignment())
-            attack = fit_attack(attack, task, get_shards, trainer.index % settings.shards)
+            workload = trainer.learner.workload
+            get_learners = partial(open_trainers, workload, settings.get_shard_assignment(), settings.launcher)
+            attack = fit_attack(attack, workload, get_learners, trainer.index % settings.shards)
             trainer = build_attacker(trainer, context, attack)
 
         if (factor := _find_own(slowdowns, trainer.index)) is not None:

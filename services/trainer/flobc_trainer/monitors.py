@@ -3,11 +3,11 @@
 from collections.abc import Callable
 from functools import partial
 
-from flobc.learning.task_api.capabilities import ProcessTask, has_capability
+from flobc.learning.learners.port import Workload
 from flobc.node.trainer import TrainerSpec
 from flobc.ports.ledger_client import LedgerPeer
 from flobc.ports.scheduler import Scheduler
-from flobc.preparation.data_shards import find_nonfinite_training_value
+from flobc.preparation.node_learners import find_nonfinite_training_value
 from flobc.protocol.consensus.state import ChainState
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.health_issues import ISSUES_FILE_NAME, HealthIssues
@@ -73,7 +73,7 @@ class TrainerMonitors:
 def start_monitors(
     loaded: LoadedTrainers, settings: TrainerSettings, ledger: LedgerPeer, loop: EventLoop
 ) -> TrainerMonitors:
-    """Return the monitors of a trainer service. If its task runs a script, start to watch that script too.
+    """Return the monitors of a trainer service. Start to watch the workload's processes too.
 
     Args:
         loaded: The task, whose data is searched if a training diverges, and the trainers' names for messages.
@@ -81,10 +81,9 @@ def start_monitors(
         ledger: The client through which the monitors get a ledger's notices about these trainers.
         loop: The service's event loop, which runs the monitors and holds their metrics.
     """
-    task = loaded.task
+    workload = loaded.workload
     health_issues = HealthIssues(loop.metrics, settings.data / ISSUES_FILE_NAME)
-    if has_capability(task, ProcessTask):
-        _watch_script(task, health_issues, loop.scheduler)
+    _watch_script(workload, health_issues, loop.scheduler)
 
     assignment = settings.get_shard_assignment()
     first_trainer_index = loaded.specs[0].index
@@ -92,14 +91,14 @@ def start_monitors(
     def find_nonfinite_value(trainer_index: int) -> str | None:
         # The search needs the trainer's position among those of this process, not its number in the whole system.
         position_in_process = trainer_index - first_trainer_index
-        return find_nonfinite_training_value(task, assignment, position_in_process)
+        return find_nonfinite_training_value(workload, assignment, position_in_process)
 
     review = ShareReview(loaded.names, ledger.list_notices, loop.scheduler, loop.metrics)
     return TrainerMonitors(health_issues, loop.scheduler, find_nonfinite_value=find_nonfinite_value, review=review)
 
 
-def _watch_script(task: ProcessTask, health_issues: HealthIssues, scheduler: Scheduler) -> None:
+def _watch_script(workload: Workload, health_issues: HealthIssues, scheduler: Scheduler) -> None:
     """Report why the task's processes have stopped, now and at regular intervals."""
-    causes = " ".join(task.list_stopped())
+    causes = " ".join(workload.list_problems())
     health_issues.update("the script", causes or None)  # None clears the issue
-    scheduler.call_later(SCRIPT_WATCH_MS, lambda: _watch_script(task, health_issues, scheduler))
+    scheduler.call_later(SCRIPT_WATCH_MS, lambda: _watch_script(workload, health_issues, scheduler))

@@ -20,7 +20,7 @@ from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.errors import FlobcError, LogLostError, NotFoundError
 from flobc.host.process_memory import FLOAT32_BYTES, keep_freed_models
-from flobc.learning.task_api.capabilities import ProcessTask, has_capability
+from flobc.learning.learners.port import Workload
 from flobc.learning.task_api.task import Vector
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.chain_followers import Environment
@@ -53,7 +53,6 @@ from flobc_trainer.task_setup import (
     KEPT_MODELS,
     add_training_threads,
     build_batching,
-    build_engine,
     build_trainer_context,
     load_trainers,
 )
@@ -134,13 +133,20 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer | 
         monitors = start_monitors(trainer_setup, settings, ledger, loop)
         kept_models = KEPT_MODELS if len(trainers) > 1 else 1  # a single trainer's training starts at once
         models = build_model_store(model_updater, follower, loop, monitors.on_fetch, kept_models)
-        engine = build_engine(trainer_setup.task, genesis, models)
-        context = build_trainer_context(engine, settings)
-        batching = build_batching(engine, trainer_setup.specs, loop)
+        context = build_trainer_context(trainer_setup.workload, genesis, models, settings)
+        batching = build_batching(context.engine, trainer_setup.specs, loop)
         add_training_threads(loop, len(trainer_setup.specs))
         pace = _build_pace(chain, settings, loop)
         host = TrainerHost(
-            chain, context, updates_topic, follower, loop, pace=pace, monitors=monitors, batching=batching
+            chain,
+            trainer_setup.workload,
+            context,
+            updates_topic,
+            follower,
+            loop,
+            pace=pace,
+            monitors=monitors,
+            batching=batching,
         )
 
         # Train until the loop stops.
@@ -260,6 +266,7 @@ class TrainerHost:
 
     Args:
         chain: The chain. If it is a study's, the trainers work only within the study's consents.
+        workload: What the trainers learn.
         context: The engine, seed and privacy budget of all trainers.
         updates: The topic to which updates and requests are sent. The caller closes it.
         follower: Follows a ledger. ``run`` starts and stops it.
@@ -272,6 +279,7 @@ class TrainerHost:
     def __init__(
         self,
         chain: ServiceChain,
+        workload: Workload,
         context: TrainerContext,
         updates: Topic,
         follower: LightFollower,
@@ -282,6 +290,7 @@ class TrainerHost:
         batching: BatchedTraining | None = None,
     ) -> None:
         self._chain = chain
+        self._workload = workload
         self._context = context
         self._updates = updates
         self._follower = follower
@@ -290,8 +299,6 @@ class TrainerHost:
         self._monitors = monitors
         self._batching = batching
 
-        task = context.engine.task
-        self._script = task if has_capability(task, ProcessTask) else None
         self._is_script_ending = False
 
         self._has_kafka_failed = False
@@ -412,17 +419,16 @@ class TrainerHost:
     def _end_script(self, last_model: bytes) -> None:
         """Give the last model to the user's training script, so that the script can run to its end.
 
-        This happens only once, and only if the task runs a script and the trainers have started. ``last_model`` is the
+        This happens only once, and only if the trainers have started. ``last_model`` is the
         model's digest.
         """
-        script = self._script
-        if script is None or not self._has_started or self._is_script_ending:
+        if not self._has_started or self._is_script_ending:
             return
         self._is_script_ending = True
 
         def finish() -> None:
             with contextlib.suppress(NotFoundError):  # the service is stopping, or others have continued the chain
-                script.finish(self._context.engine.get_model(last_model))
+                self._workload.finish(lambda: self._context.engine.models.get(last_model))
 
         self._loop.scheduler.submit("train", finish, duration_ms=0, done=lambda _: None)
 
@@ -498,8 +504,7 @@ class TrainerHost:
     def _on_stop(self) -> None:
         """End trainings and scripts, and leave the chain. The loop calls this before it waits for its workers."""
         self._stop_trainings()
-        if self._script is not None:
-            self._script.stop_processes()
+        self._workload.close()
         self._leave()
 
     def _on_kafka_failure(self, error: FlobcError) -> None:

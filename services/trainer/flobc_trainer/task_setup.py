@@ -13,20 +13,21 @@ from flobc.errors import UsageError
 from flobc.host.process_memory import collecting_rarely
 from flobc.learning.frameworks.pytorch.device import set_device, uses_gpu
 from flobc.learning.frameworks.thread_limits import count_training_threads, limit_threads, prepare_training_thread
+from flobc.learning.learners.port import Learner, Workload, describe_missing_feedback
+from flobc.learning.learners.shards import Shards
 from flobc.learning.privacy.accountant import count_affordable
-from flobc.learning.privacy.dp_sgd import require_gradients
-from flobc.learning.task_api.calls import assign_node, describe_missing_feedback, is_stateful, prefers_many
-from flobc.learning.task_api.task import Examples, Task
 from flobc.learning.task_api.train_settings import decode_budget
-from flobc.learning.tasks.registry import get_agreed_task
+from flobc.learning.tasks.registry import get_agreed_workload
 from flobc.node.batched_training import BatchedTraining
-from flobc.node.learning_engine import LearningEngine
+from flobc.node.certified_models import CertifiedModels
+from flobc.node.local_update import TrainingEngine, UpdateCoding
 from flobc.node.trainer import TrainerContext, TrainerSpec
 from flobc.numerics.thread_pool import available_cores
 from flobc.ports.stores import ModelStore
 from flobc.ports.telemetry import Meter
-from flobc.preparation.data_shards import build_training_shards, describe_own_small_shards
+from flobc.preparation.data_shards import describe_own_small_shards
 from flobc.preparation.genesis_builder import validate_same_model
+from flobc.preparation.node_learners import open_trainers
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.messages import Join
 from flobc.runtime.event_loop import EventLoop
@@ -41,16 +42,14 @@ KEPT_MODELS = 3
 
 
 class LoadedTask(NamedTuple):
-    """The chain's task, and the data of one process's trainers.
+    """The learners of one process's trainers.
 
     Attributes:
-        task: The task.
-        shards: The examples of each trainer.
+        learners: The learner of each trainer.
         shares: The share of all training examples in each of these shards, by the shard's number; empty if unknown.
     """
 
-    task: Task
-    shards: list[Examples]
+    learners: list[Learner]
     shares: dict[int, float]
 
 
@@ -58,12 +57,12 @@ class LoadedTrainers(NamedTuple):
     """The trainers of one process, before they have opened their stores.
 
     Attributes:
-        task: The chain's task.
-        specs: Each trainer's number, key, shard and request to join, in the order of their numbers.
+        workload: The chain's task.
+        specs: Each trainer's number, key, learner and request to join, in the order of their numbers.
         names: Their names for messages, by public key.
     """
 
-    task: Task
+    workload: Workload
     specs: list[TrainerSpec]
     names: dict[bytes, str]
 
@@ -89,20 +88,20 @@ def load_trainers(chain: ServiceChain, settings: TrainerSettings, meter: Meter) 
         names[identity.public_key] = name
         joins[index] = find_join(chain.genesis, identity, name, settings.invitation)
 
-    task, shards, shares = load_task(chain.genesis, settings, len(identities))
+    learners, shares = load_task(chain.genesis, settings, len(identities))
     for number, share in shares.items():
         meter.set("flobc_shard_share_ratio", share, shard=str(number))
 
     specs = [
-        TrainerSpec(index, identity, shard, join=joins[index])
-        for (index, identity), shard in zip(identities.items(), shards, strict=True)
+        TrainerSpec(index, identity, learner, join=joins[index])
+        for (index, identity), learner in zip(identities.items(), learners, strict=True)
     ]
-    return LoadedTrainers(task, specs, names)
+    return LoadedTrainers(learners[0].workload, specs, names)
 
 
 @collecting_rarely()
 def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> LoadedTask:
-    """Return the chain's task and the shards of ``count`` trainers.
+    """Return the learners of ``count`` trainers for the chain's task.
 
     Raises:
         UsageError: If the task's code or model differs from the chain's. If the chain needs differential privacy, also
@@ -119,74 +118,68 @@ def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> Loaded
         )
 
     set_device(settings.device)
-    task = get_agreed_task(genesis.task, genesis.code, model=genesis.model)
+    workload = get_agreed_workload(genesis.task, genesis.code, model=genesis.model)
     # This thread checks the model as all nodes do. More threads would stay behind, and slow those of the training down.
     limit_threads()
 
     # The data is loaded before the models are compared, because some tasks need examples to build their model.
     assignment = settings.get_shard_assignment()
-    all_shards = build_training_shards(task, assignment)
-    shards = all_shards.get_training_shards(assignment.index, count)
+    all_learners = open_trainers(workload, assignment, settings.launcher)
+    learners = [all_learners.get_trainer(assignment.index + ahead) for ahead in range(count)]
 
-    assign_node(task, "trainer", assignment.index, settings.launcher)
-    validate_same_model(task, genesis)
+    validate_same_model(workload, genesis)
     if genesis.params.privacy.noise:
-        require_gradients(task)
-    if (warning := describe_missing_feedback(task)) is not None:
+        workload.require_gradients()
+    if (warning := describe_missing_feedback(workload)) is not None:
         logger.warning("%s", warning)
 
-    shards_by_name = {
-        f"training shard {index % assignment.shards}": shard for index, shard in enumerate(shards, assignment.index)
-    }
-    if warning := describe_own_small_shards(task, genesis, shards_by_name):
+    shard_names = (f"training shard {(assignment.index + ahead) % assignment.shards}" for ahead in range(count))
+    if warning := describe_own_small_shards(genesis, dict(zip(shard_names, learners, strict=True))):
         logger.warning("%s", warning)
 
     # A party with its own data does not know how much data the others have, so its share is unknown.
-    shares = {} if settings.own_data else _compute_shares(all_shards.count_examples(), assignment, count)
-    return LoadedTask(task, shards, shares)
+    shares = {} if settings.own_data else _compute_shares(all_learners.shards, assignment, count)
+    return LoadedTask(learners, shares)
 
 
-def _compute_shares(sizes: Sequence[int] | None, assignment: ShardAssignment, count: int) -> dict[int, float]:
+def _compute_shares(shards: Shards | None, assignment: ShardAssignment, count: int) -> dict[int, float]:
     """Return the share of all training examples in each shard of this process, by the shard's number.
 
-    ``sizes`` has the number of examples in every shard, or is None if these numbers are unknown. ``count`` is the
-    number of trainers in this process.
+    ``shards`` is None if the task divides its data itself. ``count`` is the number of trainers in this process.
     """
     if assignment.partition == "shared":  # every trainer has all examples
         return {0: 1.0}
-    if sizes is None:
+    if shards is None:
         return {}
 
+    sizes = shards.count_examples()
     own_shards = (index % assignment.shards for index in range(assignment.index, assignment.index + count))
     total = sum(sizes)
     return {shard: sizes[shard] / total for shard in own_shards}
 
 
-def build_engine(task: Task, genesis: Genesis, models: ModelStore) -> LearningEngine:
-    """Return the engine of a trainer. It caches only the model that it used last, because the store has the others."""
-    return LearningEngine(task, genesis, models, load_payload=lambda _: None, cache_bytes=0)
-
-
-def build_trainer_context(engine: LearningEngine, settings: TrainerSettings) -> TrainerContext:
+def build_trainer_context(
+    workload: Workload, genesis: Genesis, models: ModelStore, settings: TrainerSettings
+) -> TrainerContext:
     """Return what the trainers of this process share. Their own privacy budget replaces the chain's (PRIV-17).
 
     Raises:
         UsageError: If there is a budget, but the chain has no noise to keep it.
     """
-    privacy = engine.genesis.params.privacy
-    budget = settings.dp_epsilon or decode_budget(engine.genesis.training)
+    privacy = genesis.params.privacy
+    budget = settings.dp_epsilon or decode_budget(genesis.training)
     if 0 < budget < inf and not privacy.noise:
         raise UsageError(
             f"This trainer has the privacy budget {budget:g}, but the chain trains without differential privacy. Use "
             "another chain, or set FLOBC_DP_EPSILON=inf to accept that its updates may reveal its data."
         )
 
-    states_directory = settings.data / "local" / get_chain_id(engine.genesis).hex()
+    states_directory = settings.data / "local" / get_chain_id(genesis).hex()
     return TrainerContext(
-        engine,
+        TrainingEngine(UpdateCoding(genesis), CertifiedModels(models, place=workload.place)),
         settings.seed,
         max_updates=count_affordable(privacy, budget),
-        states=FileLocalStates(states_directory) if is_stateful(engine.task) else None,
+        states=FileLocalStates(states_directory) if workload.keeps_state else None,
     )
 
 
@@ -201,8 +194,8 @@ def add_training_threads(loop: EventLoop, num_trainers: int) -> None:
     logger.info("a training uses %s", show_count(threads_per_training, "thread"))
 
 
-def build_batching(engine: LearningEngine, specs: Sequence[TrainerSpec], loop: EventLoop) -> BatchedTraining | None:
+def build_batching(engine: TrainingEngine, specs: Sequence[TrainerSpec], loop: EventLoop) -> BatchedTraining | None:
     """Return an object that trains all trainers' models together, or None if separate training is faster."""
-    if len(specs) == 1 or not prefers_many(engine.task, specs[0].shard):
+    if len(specs) == 1 or not specs[0].learner.prefers_batches:
         return None
     return BatchedTraining(engine, loop.scheduler)

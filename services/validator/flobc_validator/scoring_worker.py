@@ -27,14 +27,14 @@ from flobc.host.process_memory import (
 )
 from flobc.learning.frameworks.pytorch.device import set_device
 from flobc.learning.frameworks.thread_limits import prepare_worker, renew_default_generators
-from flobc.learning.task_api.calls import assign_node
+from flobc.learning.learners.port import Learner, Workload
+from flobc.learning.learners.triggers import Probe, build_probes, measure_triggers
 from flobc.learning.task_api.common_examples import FILE_NAME, CommonExamples, decode_common_examples
 from flobc.learning.task_api.model_spec import build_step_coding
-from flobc.learning.task_api.task import Task
 from flobc.learning.task_api.trigger_results import TriggerResult
-from flobc.learning.task_api.triggers import Probe, build_probes, measure_triggers
-from flobc.learning.tasks.registry import get_agreed_task
+from flobc.learning.tasks.registry import get_agreed_workload
 from flobc.learning.user_code.plugins import allow_rules, require_rules
+from flobc.node.certified_models import CertifiedModels
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.novelty import PublicDirections
 from flobc.node.payload_encryption import PayloadReader
@@ -43,13 +43,9 @@ from flobc.node.retention import is_large
 from flobc.node.validator_jobs import LocalScorer
 from flobc.node.warm_up import warm_up_validator
 from flobc.numerics.spare_arrays import keep_spare_arrays
-from flobc.preparation.data_shards import (
-    describe_own_small_shards,
-    find_nonfinite_validation_value,
-    find_source,
-    load_validation_shard,
-)
+from flobc.preparation.data_shards import describe_own_small_shards, find_source
 from flobc.preparation.genesis_builder import validate_same_model
+from flobc.preparation.node_learners import find_nonfinite_validation_value, open_validator
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.roles.optimizer_access import build_credential
 from flobc.runtime.service_logs import LoggedOutput, set_up_logging
@@ -74,6 +70,7 @@ class ScoringWorker:
         vectors: The engine's store.
         rounds: Keeps ``vectors`` at the newest certified block.
         computed_tensors: Fetches and checks those of the chain.
+        learner: Has the validator's data.
         scorer: Evaluates and scores on the validator's shard.
         probes: The examples with which models are tested for backdoors; empty without triggers.
         find_nonfinite_value: Returns where the shard has a NaN or an infinite value, or None.
@@ -85,6 +82,7 @@ class ScoringWorker:
     vectors: WorkingSet
     rounds: RoundFollower
     computed_tensors: ComputedTensors
+    learner: Learner
     scorer: LocalScorer
     probes: Sequence[Probe]
     find_nonfinite_value: Callable[[], str | None]
@@ -93,7 +91,7 @@ class ScoringWorker:
 
     def measure_triggers(self, model: bytes) -> list[TriggerResult]:
         """Return what the validator's triggers do to the model with this digest."""
-        return measure_triggers(self.engine.task, self.engine.get_model(model), self.probes)
+        return measure_triggers(self.learner, self.engine.models.get(model), self.probes)
 
 
 def build_reader(settings: ValidatorSettings, genesis: Genesis) -> PayloadReader | None:
@@ -136,33 +134,33 @@ def start_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker
 def _load_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker:
     """Load the chain's task and the validator's shard, check them against the chain, and build the scorer."""
     set_device(settings.device)
-    task = get_agreed_task(genesis.task, genesis.code, model=genesis.model)
+    workload = get_agreed_workload(genesis.task, genesis.code, model=genesis.model)
     allow_rules(settings.allow_rules.split(","))
     require_rules(genesis.params)
     prepare_worker()  # after the task has loaded its library
-    engine, vectors = _build_engine(task, genesis, settings)
+    engine, vectors = _build_engine(workload, genesis, settings)
 
     assignment = settings.get_shard_assignment()
-    shard = load_validation_shard(task, assignment, len(genesis.trainers))
-    assign_node(task, "validator", assignment.index, settings.launcher)
+    learner = open_validator(workload, assignment, len(genesis.trainers), settings.launcher)
 
-    validate_same_model(task, genesis)
-    if warning := describe_own_small_shards(task, genesis, {f"validation shard {assignment.index}": shard}):
+    validate_same_model(workload, genesis)
+    if warning := describe_own_small_shards(genesis, {f"validation shard {assignment.index}": learner}):
         logger.warning("%s", warning)
     warm_up_validator(genesis)
 
     common_examples, problem = load_common_examples(genesis, settings.genesis.with_name(FILE_NAME))
     public = PublicDirections(engine, FileModels(settings.data / "sketches"), load_key_file(settings.key))
-    scorer = LocalScorer(engine, shard, public, common_examples)
+    scorer = LocalScorer(engine, learner, public, common_examples)
 
     return ScoringWorker(
         engine=engine,
         vectors=vectors,
         rounds=RoundFollower(engine, vectors),
-        computed_tensors=ComputedTensors(task, genesis, vectors),
+        computed_tensors=ComputedTensors(workload, genesis, vectors),
+        learner=learner,
         scorer=scorer,
-        probes=build_probes(task, find_source(settings.data_sets, settings.seed), shard),
-        find_nonfinite_value=lambda: find_nonfinite_validation_value(task, assignment, len(genesis.trainers)),
+        probes=build_probes(learner, find_source(settings.data_sets, settings.seed)),
+        find_nonfinite_value=functools.partial(find_nonfinite_validation_value, learner),
         steps_per_model=build_step_coding(genesis).steps_per_model,
         why_unused=problem or scorer.refusal,
     )
@@ -191,7 +189,9 @@ def load_common_examples(genesis: Genesis, path: Path) -> tuple[CommonExamples |
     return common_examples, None
 
 
-def _build_engine(task: Task, genesis: Genesis, settings: ValidatorSettings) -> tuple[LearningEngine, WorkingSet]:
+def _build_engine(
+    workload: Workload, genesis: Genesis, settings: ValidatorSettings
+) -> tuple[LearningEngine, WorkingSet]:
     """Return an engine and its store of vectors. It fetches what the validator lacks from the other validators."""
     peers = find_validator_addresses(settings.validators)
     client = None
@@ -204,9 +204,8 @@ def _build_engine(task: Task, genesis: Genesis, settings: ValidatorSettings) -> 
     vectors = WorkingSet(stored, writes_through=not is_large(genesis.model.size))
 
     engine = LearningEngine(
-        task,
         genesis,
-        models=vectors,
+        CertifiedModels(vectors, CACHE_BYTES // 4, workload.place),
         load_payload=functools.partial(get_payload, payloads, client.get_payload if client else None),
         cache_bytes=CACHE_BYTES,
         reader=build_reader(settings, genesis),

@@ -7,9 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from flobc.chain.validator_journal import (
-    CertifiedRound,
-)
+from flobc.chain.validator_journal import CertifiedRound
 from flobc.errors import DataError, FlobcError, MachineError, TransientError
 from flobc.host.process_memory import collecting_rarely
 from flobc.learning.task_api.trigger_results import TriggerResult
@@ -63,7 +61,7 @@ def run[T](trace: str, settled: Sequence[frozenset[bytes]], work: Callable[..., 
     try:
         with within(trace):
             for updates in settled:
-                _worker.engine.drop_updates(updates)
+                _worker.engine.updates.drop(updates)
             return work(*arguments)
     except (TransientError, DataError, OSError) as error:
         raise TransientError(f"A scoring process cannot continue now: {error}", RETRY_S) from error
@@ -98,7 +96,7 @@ def evaluate(duty: EvaluateBase) -> BaseEvaluation:
     try:
         return _worker.scorer.evaluate(duty)
     except (DataError, MachineError) as error:
-        _worker.engine.get_model(duty.model)  # raises DataError again if another validator's answer was the cause
+        _worker.engine.models.get(duty.model)  # raises DataError again if another validator's answer was the cause
         raise NoLoss(str(error)) from error
 
 
@@ -155,7 +153,7 @@ def build_reference(duty: Assess) -> Reference:
 
 def compare(headers: Sequence[UpdateHeader], reference: Reference) -> list[list[float]]:
     """Return the cosines of this worker's updates with the reference."""
-    return list(_worker.engine.compute_cosines(headers, reference).tolist())
+    return list(_worker.engine.updates.compute_cosines(headers, reference).tolist())
 
 
 def assess(duty: Assess, cosines: list[list[float]] | None) -> Measurement:

@@ -8,6 +8,7 @@ import flobc
 from examples.numpy_task import task
 from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.cli.run_execution import list_warnings
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.small_shards import describe_small_shards
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.runtime.settings import TrainerSettings, ValidatorSettings
@@ -70,9 +71,9 @@ def test_a_trainer_and_a_validator_name_their_own_tiny_shard(shards, is_named, t
         return flobc.Splits(examples, examples, examples)
 
     small = flobc.TorchTask("small", lambda: nn.Sequential(nn.Flatten(), nn.BatchNorm1d(64), nn.Linear(64, 10)), load)
-    genesis = prepare_chain(make_settings(small, trainers=1, validators=1), small).genesis
+    genesis = prepare_chain(make_settings(small, trainers=1, validators=1), as_workload(small)).genesis
     for service, limit in ((task_setup, "limit_threads"), (scoring_worker, "prepare_worker")):
-        monkeypatch.setattr(service, "get_agreed_task", lambda *_, **__: small)
+        monkeypatch.setattr(service, "get_agreed_workload", lambda *_, **__: small)
         monkeypatch.setattr(service, limit, lambda: None)  # it would limit this process's threads
 
     create_key_file(tmp_path / "key")

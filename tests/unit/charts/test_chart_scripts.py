@@ -345,7 +345,7 @@ def test_the_trainers_of_an_install_are_founders_and_divide_all_data(
 
     # The same attack is not checked again, so the Job does not even load the task.
     with monkeypatch.context() as patch:
-        patch.setattr(data_division, "get_agreed_task", None)
+        patch.setattr(data_division, "get_agreed_workload", None)
         release = parse_release_values(build_job_values(values))
         stored = api.objects[f"/api/v1/namespaces/prod/configmaps/{NAMES['CHAIN']}"]["metadata"]["annotations"]
         checked = json.loads(stored["flobc/checked-attacks"])

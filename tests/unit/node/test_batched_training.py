@@ -7,6 +7,7 @@ import pytest
 
 from examples.numpy_task import SoftmaxRegression
 from flobc.adapters.memory_stores import MemoryModels
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.capabilities import BatchedTask, has_capability
 from flobc.learning.task_api.task import DataSource, Evaluation, Examples, TrainResult, TrainSettings, Vector
 from flobc.node.batched_training import BatchedTraining
@@ -44,7 +45,7 @@ class Simulation:
     def __init__(self) -> None:
         self.task, self.scheduler = Together(), HandScheduler()
         assert has_capability(self.task, BatchedTask)
-        prepared = prepare_chain(make_settings(task=TASK, chunk_size=4), self.task)
+        prepared = prepare_chain(make_settings(task=TASK, chunk_size=4), as_workload(self.task))
         self.models = MemoryModels()
         self.model = prepared.genesis.initial_model
         self.models.put(self.model, prepared.initial_model)
@@ -62,7 +63,7 @@ class Simulation:
         return training
 
     def compute_alone(self, training: Training) -> Vector:
-        base = self.engine.get_model(training.model)
+        base = self.engine.models.get(training.model)
         start = base if training.start is None else training.start
         return self.task.train(start, training.shard, training.settings, training.seed).vector - base
 

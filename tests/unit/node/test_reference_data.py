@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 
 from flobc import DatasetExamples, Examples
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.common_examples import CommonExamples, build_common_examples
 from flobc.learning.task_api.lazy_array import LazyArray
 from flobc.learning.task_api.task import DataSource
@@ -18,7 +19,7 @@ from flobc.preparation.genesis_builder import prepare_chain
 from tests.support.settings import resolve_keywords
 
 TASK = get_task("synthetic:classes=6")
-GENESIS = prepare_chain(resolve_keywords(task=TASK.name), TASK).genesis
+GENESIS = prepare_chain(resolve_keywords(task=TASK.name), as_workload(TASK)).genesis
 SPLITS = TASK.load(DataSource())
 COMMON = build_common_examples(SPLITS.test, seed=0)
 LABELS = COMMON.examples.labels

@@ -4,6 +4,7 @@ import pytest
 
 from flobc import run
 from flobc.adapters.memory_stores import MemoryModels
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.tasks import get_task
 from flobc.node import validator_jobs as scoring
 from flobc.node.learning_engine import LearningEngine
@@ -21,7 +22,7 @@ def test_evaluations_of_updates_that_never_arrive_do_not_fill_the_memory(monkeyp
     monkeypatch.setattr(scoring, "MAX_AHEAD", 2)
     settings = make_settings(task="examples.numpy_task:task", trainers=2, validators=2)
     task = get_task(settings.task)
-    prepared = prepare_chain(settings, task)
+    prepared = prepare_chain(settings, as_workload(task))
     engine = LearningEngine(task, prepared.genesis, MemoryModels(), lambda _: None)
     public = PublicDirections(engine, MemoryModels(), prepared.validators[0])
     scorer = LocalScorer(engine, build_shards(settings, task).validators[0], public)

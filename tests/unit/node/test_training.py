@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 
 from flobc.errors import UsageError
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.task import DataSource, Examples, TrainResult, TrainSettings, Vector
 from flobc.learning.tasks import get_task
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, finish_training, train_updates
@@ -15,7 +16,7 @@ from tests.support.settings import make_settings
 
 SETTINGS = make_settings(task="synthetic:parameters=1000", chunk_size=300)
 TRIVIAL = get_task(SETTINGS.task)
-PREPARED = prepare_chain(SETTINGS, TRIVIAL)
+PREPARED = prepare_chain(SETTINGS, as_workload(TRIVIAL))
 BASE = PREPARED.initial_model
 TRAINING = Training(b"", None, TRIVIAL.load(DataSource()).train, TrainSettings(), 0, encodes=True, ahead=True)
 
@@ -24,7 +25,7 @@ class Halving:
     """A task that halves the model. It keeps what ``keep`` returns for its result."""
 
     default_settings = TRAINING.settings
-    model_info = PREPARED.task.model_info
+    model_info = PREPARED.workload.model_info
 
     def __init__(self, keep: Callable[[TrainResult], object] = lambda _: None) -> None:
         self._keep = keep
@@ -60,7 +61,7 @@ def test_a_task_may_return_a_view_of_its_own_weights() -> None:
 
     class Viewing:
         default_settings = TRAINING.settings
-        model_info = PREPARED.task.model_info
+        model_info = PREPARED.workload.model_info
 
         def train(self, *_: object) -> TrainResult:
             return TrainResult(weights[:], 1, 0.0)
@@ -73,7 +74,7 @@ class Several:
     """A task whose ``train_many`` keeps the list that it returns."""
 
     default_settings = TRAINING.settings
-    model_info = PREPARED.task.model_info
+    model_info = PREPARED.workload.model_info
     name, prefers_many, evaluate_many = "several", None, None
 
     def __init__(self, count: int) -> None:

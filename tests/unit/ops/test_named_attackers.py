@@ -16,6 +16,7 @@ from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.main import main
 from flobc.config.parameters import read_values
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.node.trainer import TrainerSpec, UpdateMaker
 from flobc.ops.local import system
 from flobc.preparation.data_shards import build_shards
@@ -35,7 +36,7 @@ class AtSites(SoftmaxRegression):
 
 def create(root: Path, name: str, partition: str) -> None:
     given = read_values({"attack": f"zero@[{name}]", "partition": partition, "trainers": 3, "validators": 1})
-    system.create_system(root, *resolve(given, AtSites(), purpose="system"), 1)
+    system.create_system(root, *resolve(given, as_workload(AtSites()), purpose="system"), 1)
 
 
 def wrap_trainers(environment: Mapping[str, str], monkeypatch) -> list[TrainerSpec]:

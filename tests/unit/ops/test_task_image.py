@@ -11,7 +11,7 @@ from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
 
 from flobc.cli.main import EXIT_USAGE, main
-from flobc.learning.frameworks.flower.task import TESTED_VERSIONS
+from flobc.learning.frameworks.flower.workload import TESTED_VERSIONS
 from flobc.learning.user_code.plugins import require_code
 from flobc.learning.user_code.task_code import find_task_code
 from flobc.ops.sizing import MIB

@@ -14,6 +14,7 @@ from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
 from flobc.config.parameters import read_values
 from flobc.errors import DataError, UsageError
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.common_examples import (
     FILE_NAME,
     CommonExamples,
@@ -38,7 +39,7 @@ SPLITS = get_task("synthetic").load(DataSource())
 
 
 def find(task: Task | None = None, /, **values: Any) -> CommonExamples | None:
-    return find_common_examples(*resolve(read_values(values), task))
+    return find_common_examples(*resolve(read_values(values), as_workload(task)))
 
 
 def write_table(path: Path, rows: int, offset: int = 0) -> Path:
@@ -148,7 +149,7 @@ class Spy(Attack):
 
 def test_attackers_know_the_common_examples() -> None:
     result = run(task="synthetic", trainers=2, validators=1, rounds=1, attack=f"{__name__}:Spy@[0]")
-    common = build_shards(result.prepared.settings, result.prepared.task).common_examples
+    common = build_shards(result.prepared.settings, result.prepared.workload.row_task).common_examples
 
     assert common is not None
     assert common.digest == result.prepared.genesis.common_examples

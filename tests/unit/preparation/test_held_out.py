@@ -21,15 +21,17 @@ from flobc.learning.data.loaded_data import DataOptions
 from flobc.learning.data.loader import load_own
 from flobc.learning.data.site_results import omit_small_sites, withhold_rankings
 from flobc.learning.data.task_uri import format_encoding
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.task import DataSource, compute_tensor_digest
 from flobc.learning.tasks import get_task
 from flobc.ops.local.system import create_system
-from flobc.preparation.data_shards import build_shards, find_source, load_validation_shard
+from flobc.preparation.data_shards import build_shards, find_source
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.held_out import hold_out
 from flobc.preparation.resolve import resolve
 from flobc.preparation.run_sites import list_sites
 from flobc.preparation.stored_encoding import find_test_set, restore_encoding
+from tests.support.learners import load_validation_shard
 
 RNG = np.random.default_rng(0)
 TRAITS = RNG.normal(size=(600, 6)).round(3)
@@ -349,7 +351,7 @@ def test_the_nodes_of_an_earlier_system_derive_its_encoding_and_division():
 def test_a_system_has_test_results_only_with_the_parts_of_its_start(persons, change, has_results):
     Path("schema.json").write_text(json.dumps(load_own(write("t.csv", persons), DataOptions("y")).encoding))
     settings, task = resolve({"task": "data:t.csv?schema=schema.json", "data_dir": Path.cwd()}, purpose="system")
-    create_system(Path("system"), settings, task, ledgers=1)
+    create_system(Path("system"), settings, as_workload(task), ledgers=1)
     Path("system", MARKER).touch()  # as its first start does
 
     if change == "new rows":
@@ -372,7 +374,7 @@ def test_no_validator_measures_fewer_than_five_persons():
 
     validated = task.get_division().persons[1]
     assert sorted(len(set(validated[rows])) for rows in shards.validators.rows) == [7, 20]
-    sites = list_sites(prepare_chain(settings, task, shards=shards), shards)
+    sites = list_sites(prepare_chain(settings, as_workload(task), shards=shards), shards)
     assert {site.name: site.validator is None for site in sites} == {"large": False, "small": True}
     for index in range(2):
         assignment = ShardAssignment(index, 2, "groups", settings.seed, Path.cwd(), "sites")

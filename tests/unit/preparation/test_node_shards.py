@@ -8,9 +8,10 @@ import pytest
 
 from flobc.errors import DataError, UsageError
 from flobc.learning.task_api.task import DataSource, Evaluation, Examples, Splits, Vector
-from flobc.preparation.data_shards import build_shards, load_validation_shard
+from flobc.preparation.data_shards import build_shards
 from flobc.research.simulation.scenario_loader import read_simulation
 from flobc.runtime.settings import ValidatorSettings
+from tests.support.learners import load_validation_shard
 from tests.support.settings import make_settings
 
 ROWS = np.arange(240)

@@ -18,6 +18,7 @@ from flobc.chain.run_directory import load_genesis, load_height, load_settings
 from flobc.cli.commands import up_down
 from flobc.cli.main import main
 from flobc.config.parameters import PARAMETERS, read_values, spell
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.ops.load_test.plan import read_plan
 from flobc.ops.local.system import create_system
 from flobc.preparation.presets import PRESETS
@@ -321,7 +322,9 @@ class Opinionated:
 
 def test_each_step_replaces_those_before_it_and_names_itself() -> None:
     task = Opinionated(values={"preset": "flower", "codec": "int16", "participation": "50%"})
-    settings = resolve(read_values({"participation": "80%", "schedule": "linear", "rounds": 7}), task).settings
+    settings = resolve(
+        read_values({"participation": "80%", "schedule": "linear", "rounds": 7}), as_workload(task)
+    ).settings
     expected = {
         "learning_rate": (numpy_task.default_settings.learning_rate, "the task"),
         "weight_by": ("claims", "preset flower"),
@@ -330,7 +333,7 @@ def test_each_step_replaces_those_before_it_and_names_itself() -> None:
         "schedule_rounds": (7, "follows from --rounds"),
     }
     assert {name: (PARAMETERS[name].get(settings), settings.sources[name]) for name in expected} == expected
-    assert resolve({"preset": "fedavg"}, task).settings.params == resolve_keywords(preset="fedavg").params
+    assert resolve({"preset": "fedavg"}, as_workload(task)).settings.params == resolve_keywords(preset="fedavg").params
 
 
 def test_invalid_value_that_the_task_ignores() -> None:
@@ -440,8 +443,8 @@ def test_an_experiment_chooses_its_seeds_with_first_seed_and_refuses_a_seed_that
 @pytest.mark.parametrize("preset", ["default", "fedavg"])
 @pytest.mark.parametrize("privacy", [{"dp_epsilon": 1}, {"dp_noise_multiplier": 2}], ids=str)
 def test_privacy_that_a_task_suggests_applies_under_every_preset(preset: str, privacy: Request) -> None:
-    suggested = resolve({"preset": preset}, Opinionated(values=privacy)).settings
-    assert suggested == resolve(read_values({"preset": preset, **privacy}), Opinionated()).settings
+    suggested = resolve({"preset": preset}, as_workload(Opinionated(values=privacy))).settings
+    assert suggested == resolve(read_values({"preset": preset, **privacy}), as_workload(Opinionated())).settings
     assert suggested.params.privacy.noise
 
 

@@ -12,7 +12,7 @@ import pytest
 from flobc import run
 from flobc.cli.main import main
 from flobc.errors import DecisionError
-from flobc.learning.task_api.site_fit import Fit, find_unserved, measure_fit
+from flobc.learning.learners.site_fit import Fit, find_unserved, measure_fit
 from flobc.learning.task_api.task import Evaluation, Examples
 from flobc.protocol.encoding import encode
 from flobc.studies.page.results_page import render_results, summarise_results

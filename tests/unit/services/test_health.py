@@ -21,11 +21,11 @@ from flobc.adapters.prometheus import Metrics
 from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import DataError, TransientError
 from flobc.learning.tasks import get_task
+from flobc.learning.tasks.registry import get_workload
 from flobc.ops.doctor.findings import CheckResult
 from flobc.ops.doctor.local_system import check_health_issues
 from flobc.ops.doctor.members import compare_members
 from flobc.ports.telemetry import SILENCE
-from flobc.preparation.data_shards import find_nonfinite_training_value, load_training_shards
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.messages import UpdateHeader, decode_record
 from flobc.protocol.roles.duty_types import EvaluateBase
@@ -38,6 +38,7 @@ from flobc_validator.worker_jobs import explain
 from tests.support.dialogue import Chain, build_joint_params, build_params
 from tests.support.gappy_task import TRAINING_PLACE
 from tests.support.hand_scheduler import HandScheduler
+from tests.support.learners import load_training_shards
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.memory_stores import MemoryStates
 from tests.support.services import ServiceSimulation, SilentUpdates
@@ -324,7 +325,7 @@ def score_alone(
     task: str, directory: Path, metrics: Metrics
 ) -> Iterator[tuple[ScoringProcesses, EvaluateBase, list[str | None]]]:
     """The processes of a chain's only validator, its first duty, and the causes that they report."""
-    prepared = prepare_chain(make_settings(task=task, trainers=2, validators=1), get_task(task))
+    prepared = prepare_chain(make_settings(task=task, trainers=2, validators=1), get_workload(task))
     FileModels(directory / "models").put(prepared.genesis.initial_model, prepared.initial_model)
     key = directory / "validator.key"
     create_key_file(key)

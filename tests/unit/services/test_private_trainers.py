@@ -8,6 +8,7 @@ import pytest
 from examples.numpy_task import task
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.errors import UsageError
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.privacy.accountant import count_updates
 from flobc.learning.privacy.secret_seed import get_public_seed
 from flobc.learning.task_api.task import DataSource
@@ -59,7 +60,7 @@ def test_invalid_examples_of_two_trainers(index: int, together: int, shards: int
 
 def test_a_party_with_its_own_data_may_have_any_number() -> None:
     """PRIV-15: the next check, of the task, is reached."""
-    genesis = prepare_chain(make_settings(task="examples.numpy_task:task"), task).genesis
+    genesis = prepare_chain(make_settings(task="examples.numpy_task:task"), as_workload(task)).genesis
     with pytest.raises(UsageError, match="gradients of single examples"):
         load_task(replace(genesis, params=build_private_params()), build_settings(index=3, shards=1, own_data=True), 1)
 
@@ -67,7 +68,7 @@ def test_a_party_with_its_own_data_may_have_any_number() -> None:
 def test_invalid_task_of_a_trainer() -> None:
     """PRIV-12: another party may have created the chain with another version of the task."""
     settings = make_settings(task="examples.numpy_task:task", trainers=4)
-    genesis = prepare_chain(settings, task).genesis
+    genesis = prepare_chain(settings, as_workload(task)).genesis
     assert load_task(genesis, build_settings(), 1)[0].name == task.name
     with pytest.raises(UsageError, match="gradients of single examples"):
         load_task(replace(genesis, params=build_private_params()), build_settings(), 1)
@@ -81,7 +82,7 @@ def build_engine(genesis: Genesis) -> LearningEngine:
 def test_a_trainer_without_a_budget_uses_that_of_the_chain(own: float, chosen: float) -> None:
     """PRIV-17: the author of a chain with --dp-epsilon need not tell each trainer's operator."""
     genesis = state_budget(replace(build_genesis(params=build_private_params()), training='{"epochs":2}'), 8.0)
-    context = build_trainer_context(build_engine(genesis), build_settings(dp_epsilon=own))
+    context = build_trainer_context(as_workload(build_engine(genesis)), build_settings(dp_epsilon=own))
     assert context.max_updates == count_updates(4.0, chosen, 1e-5)
     assert decode_train_settings(genesis.training).epochs == 2
 
@@ -91,8 +92,10 @@ def test_invalid_budgets_on_a_chain_without_noise(own: float, stated: float) -> 
     """PRIV-17: a trainer that expects protection must not train without it."""
     genesis = state_budget(replace(build_genesis(), training="{}"), stated)
     with pytest.raises(UsageError, match="without differential privacy"):
-        build_trainer_context(build_engine(genesis), build_settings(dp_epsilon=own))
-    assert build_trainer_context(build_engine(genesis), build_settings(dp_epsilon="inf")).max_updates is None
+        build_trainer_context(as_workload(build_engine(genesis)), build_settings(dp_epsilon=own))
+    assert (
+        build_trainer_context(as_workload(build_engine(genesis)), build_settings(dp_epsilon="inf")).max_updates is None
+    )
 
 
 def publish_one(genesis: Genesis, spec: TrainerSpec) -> Payload:
@@ -106,7 +109,7 @@ def publish_one(genesis: Genesis, spec: TrainerSpec) -> Payload:
     follower = Follower()
     follower.state = build_initial_state(genesis)
     environment = Environment(follower, VirtualScheduler(None), Durations(0))  # type: ignore[arg-type]
-    context = build_trainer_context(build_engine(genesis), build_settings())
+    context = build_trainer_context(as_workload(build_engine(genesis)), build_settings())
     TrainerNode(environment, context, spec, published.append, add_training=train).step()
     return published[0]
 
@@ -121,7 +124,9 @@ def test_no_round_waits_for_a_trainer_that_restarts_with_a_spent_budget(monkeypa
     follower.state = chain.state
     monkeypatch.setattr(follower, "publish", chain.send)
     environment = Environment(follower, VirtualScheduler(None), Durations(0))  # type: ignore[arg-type]
-    context = replace(build_trainer_context(build_engine(chain.state.genesis), build_settings()), max_updates=1)
+    context = replace(
+        build_trainer_context(as_workload(build_engine(chain.state.genesis)), build_settings()), max_updates=1
+    )
     node = TrainerNode(environment, context, TrainerSpec(1, chain.trainers[1], task.load(DataSource()).train), print)
     node.announce(Status.PRESENT)
     node.step()
@@ -133,7 +138,7 @@ def test_the_seed_of_a_tasks_own_noise_needs_the_trainers_key() -> None:
     genesis, shard = replace(build_genesis(), training="{}"), task.load(DataSource()).train
     trainer, attacker = Chain().trainers[:2]
     trainings: list[Training] = []
-    service = build_trainer_context(build_engine(genesis), build_settings())
+    service = build_trainer_context(as_workload(build_engine(genesis)), build_settings())
     for context in (service, replace(service, noise_key=trainer), replace(service, noise_key=attacker)):
         follower = Follower()
         follower.state = build_initial_state(genesis)

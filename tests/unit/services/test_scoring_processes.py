@@ -14,6 +14,7 @@ from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.prometheus import Metrics
 from flobc.errors import NotFoundError, TransientError, UsageError
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.common_examples import FILE_NAME, build_common_examples, encode_common_examples
 from flobc.learning.tasks import get_task
 from flobc.node.learning_engine import LearningEngine
@@ -39,7 +40,7 @@ from tests.support.settings import make_settings
 
 RUN = make_settings(task="examples.numpy_task:task", trainers=2, validators=4)
 TASK = get_task(RUN.task)
-PREPARED = prepare_chain(RUN, TASK)
+PREPARED = prepare_chain(RUN, as_workload(TASK))
 DUTY = EvaluateBase(0, PREPARED.genesis.initial_model)
 
 

@@ -6,18 +6,19 @@ import numpy as np
 
 from examples.numpy_task import task
 from flobc.adapters.memory_stores import MemoryModels
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc_trainer.task_setup import KEPT_MODELS, build_engine
 from tests.support.settings import resolve_keywords
 
 
 def test_old_models_are_forgotten() -> None:
-    genesis = prepare_chain(resolve_keywords(), task).genesis
+    genesis = prepare_chain(resolve_keywords(), as_workload(task)).genesis
     models = MemoryModels(KEPT_MODELS)
     engine = build_engine(task, genesis, models)
     seen = []
     for number in range(20):
         digest = bytes([number]) * 32
         models.put(digest, np.full(genesis.model.size, number, np.float32))
-        seen.append(weakref.ref(engine.get_model(digest)))
+        seen.append(weakref.ref(engine.models.get(digest)))
     assert sum(model() is not None for model in seen) == KEPT_MODELS

@@ -12,8 +12,9 @@ from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.prometheus import Metrics
 from flobc.errors import NotFoundError
+from flobc.learning.learners.task_adapter import as_workload
+from flobc.learning.learners.triggers import build_probes, measure_triggers
 from flobc.learning.task_api.trigger_results import TriggerResult
-from flobc.learning.task_api.triggers import build_probes, measure_triggers
 from flobc.ops.doctor.local_system import check_health_issues
 from flobc.ports.telemetry import Meter
 from flobc.preparation.genesis_builder import prepare_chain
@@ -84,7 +85,7 @@ def test_old_blocks_are_skipped_and_a_missing_model_stops_nothing(tmp_path, capl
 
 @pytest.mark.slow
 def test_a_scoring_process_reads_the_triggers_from_its_own_data_directory(tmp_path):
-    prepared = prepare_chain(make_settings(task=task.name, trainers=2, validators=1), task)
+    prepared = prepare_chain(make_settings(task=task.name, trainers=2, validators=1), as_workload(task))
     digest = prepared.genesis.initial_model
     FileModels(tmp_path / "models").put(digest, prepared.initial_model)
     (tmp_path / "triggers.json").write_text(json.dumps({"high": [1e6, 0], "low": [-1e6, 0]}))

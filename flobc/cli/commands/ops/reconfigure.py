@@ -31,12 +31,8 @@ from flobc.cli.shared_options import PATH, match_sizes, task_option
 from flobc.config.parameters import PARAMETERS, Given
 from flobc.config.value_types import NO_TRAINERS, ValueType, digest, names, path
 from flobc.errors import DataError, UsageError
-from flobc.learning.task_api.train_settings import (
-    TrainSettings,
-    decode_train_settings,
-    list_train_settings,
-)
-from flobc.learning.tasks.registry import get_agreed_task
+from flobc.learning.task_api.train_settings import TrainSettings, decode_train_settings, list_train_settings
+from flobc.learning.tasks.registry import get_agreed_workload
 from flobc.learning.user_code.plugins import require_rules
 from flobc.preparation.codec_choice import describe_lossy_change
 from flobc.preparation.genesis_builder import warn_of_single_step
@@ -165,13 +161,13 @@ def choose_training(
     If the task's code is available, the new settings are checked against it. Otherwise there is only a warning,
     because an operator need not have that code.
     """
-    task = None
+    workload = None
     try:
         require_named_task(state.genesis, root, task_name)
-        task = get_agreed_task(state.genesis.task, state.genesis.code, model=state.genesis.model)
+        workload = get_agreed_workload(state.genesis.task, state.genesis.code, model=state.genesis.model)
     except (UsageError, DataError) as error:
         console.warn(f"It was not checked whether the task uses these training settings. {error}")
-    training = change_training(state, given, task)
+    training = change_training(state, given, workload)
     warn_of_single_step(training, state.params)
     return training
 

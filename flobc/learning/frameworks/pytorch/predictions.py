@@ -26,7 +26,7 @@ from flobc.learning.frameworks.pytorch.objectives import (
     has_same_layout,
     predicts_next_token,
 )
-from flobc.learning.task_api.capabilities import Outcomes
+from flobc.learning.task_api.task import Outcomes
 
 Kind = Literal["classes", "flags", "numbers"]
 DECLARE = "say what the model predicts with loss=Objective(loss, answers=...) (`flobc docs losses-and-metrics losses`)"

@@ -108,7 +108,6 @@ from flobc.learning.privacy.default_generators import mixing_seeds
 from flobc.learning.privacy.dp_sgd import sum_clipped
 from flobc.learning.privacy.secret_seed import SecretSeed, get_public_seed
 from flobc.learning.task_api.calls import is_replaced
-from flobc.learning.task_api.capabilities import Outcomes
 from flobc.learning.task_api.model_files import list_model_files
 from flobc.learning.task_api.shuffled_labels import compare_with_shuffled_labels
 from flobc.learning.task_api.stopping import should_stop
@@ -118,6 +117,7 @@ from flobc.learning.task_api.task import (
     Evaluation,
     Examples,
     ModelInfo,
+    Outcomes,
     Splits,
     TrainResult,
     TrainSettings,

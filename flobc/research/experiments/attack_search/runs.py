@@ -16,9 +16,9 @@ from flobc.errors import UsageError
 from flobc.host.process_memory import keep_freed_memory, reduced_garbage_collection
 from flobc.host.process_pool import ProcessPool
 from flobc.learning.frameworks.pytorch.device import set_device
-from flobc.learning.task_api.task import Task
-from flobc.learning.tasks import get_task
-from flobc.preparation.data_shards import Shards, build_shards
+from flobc.learning.learners.port import Learners, Workload
+from flobc.learning.tasks.registry import get_workload
+from flobc.preparation.node_learners import open_learners
 from flobc.protocol.trust import WEIGHT_ONE
 from flobc.research.simulation.run_result import RunResult
 from flobc.research.simulation.runner import run_trial
@@ -71,11 +71,11 @@ class Outcome:
 class Simulator:
     """Simulates the chain of a ``scenario``, which is YAML. ``task`` replaces the task that the scenario names."""
 
-    def __init__(self, scenario: str, task: Task | None) -> None:
+    def __init__(self, scenario: str, workload: Workload | None) -> None:
         self._scenario = scenario
-        self._task = task
-        self._loaded_task = task
-        self._shards: dict[int, Shards] = {}
+        self._task = workload
+        self._workload = workload
+        self._learners: dict[int, Learners] = {}
 
     def write_scenario(self, run: Run) -> str:
         """Return the scenario with the attacks and the seed of a run."""
@@ -94,7 +94,7 @@ class Simulator:
             UsageError: If the scenario or an attack is invalid.
         """
         started_s = time.monotonic()
-        simulation = read_simulation("scenario", self.write_scenario(run), task=self._task)
+        simulation = read_simulation("scenario", self.write_scenario(run), workload=self._task)
         settings = simulation.settings
 
         # Test only the last models, unless the whole curve is wanted, or ``patience`` may end the run at any round.
@@ -110,13 +110,15 @@ class Simulator:
         """Run a simulation with the cached task and data. Only the data of the most recent seed is kept."""
         settings = simulation.settings
         set_device(settings.device)
-        task = self._loaded_task or get_task(settings.task)
-        self._loaded_task = task
-        if settings.seed not in self._shards:
-            self._shards = {settings.seed: build_shards(settings, task)}
+        workload = self._workload or get_workload(settings.task)
+        self._workload = workload
+        if settings.seed not in self._learners:
+            self._learners = {settings.seed: open_learners(settings, workload)}
 
         # A chain that stops early is no error here, because that is a success for an attacker.
-        result, stop_reason = run_trial(simulation, task, shards=self._shards[settings.seed], tests_from=tests_from)
+        result, stop_reason = run_trial(
+            simulation, workload, learners=self._learners[settings.seed], tests_from=tests_from
+        )
         return _build_outcome(result, stop_reason, started_s)
 
 

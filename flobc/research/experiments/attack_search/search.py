@@ -25,11 +25,13 @@ from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import accept_plain, expand_path, share, whole
 from flobc.config.yaml_loader import build_node, merge, parse_document, write_node
 from flobc.errors import FlobcError, UsageError
+from flobc.learning.learners.port import Workload
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.task import Task
-from flobc.learning.tasks import get_task
+from flobc.learning.tasks.registry import get_workload
 from flobc.learning.user_code.task_code import compute_code_digest
 from flobc.numerics.thread_pool import available_cores
-from flobc.preparation.data_shards import build_shards
+from flobc.preparation.node_learners import open_learners
 from flobc.preparation.resolve import resolve
 from flobc.protocol.parameter_fields import PPM
 from flobc.report.writer import build_json, write_files
@@ -159,18 +161,21 @@ def search_attacks(
     if isinstance(task, str):
         parameters["task"] = task
         task = None
-    chain = load_chain(scenario, read_values(parameters), task)
+    workload = None if task is None else as_workload(task)
+    chain = load_chain(scenario, read_values(parameters), workload)
 
-    return run_search(chain, task, options, expand_path(str(out)))
+    return run_search(chain, workload, options, expand_path(str(out)))
 
 
-def load_chain(scenario: Path | str | Mapping[str, Any] | None, given: Given, task: Task | None) -> SimulationSpec:
+def load_chain(
+    scenario: Path | str | Mapping[str, Any] | None, given: Given, workload: Workload | None
+) -> SimulationSpec:
     """Load the chain that a search attacks.
 
     Args:
         scenario: A file's path or a dictionary, or None for an empty scenario.
         given: Parameters that replace the scenario's.
-        task: A task object, or None for the task that the parameters name.
+        workload: A task object, or None for the task that the parameters name.
 
     Returns:
         A simulation whose text includes the parameters, so that the text alone repeats a run.
@@ -180,7 +185,7 @@ def load_chain(scenario: Path | str | Mapping[str, Any] | None, given: Given, ta
     """
     if scenario is None:
         # Check the parameters first, so that errors name options instead of the lines of a generated scenario.
-        resolve(given, task, purpose="simulation")
+        resolve(given, workload, purpose="simulation")
     source, root = parse_document(*load_scenario_text({} if scenario is None else scenario))
 
     sections: dict[str, dict[str, str]] = {}
@@ -192,15 +197,15 @@ def load_chain(scenario: Path | str | Mapping[str, Any] | None, given: Given, ta
         sections.setdefault(section, {})[field] = PARAMETERS[parameter].show(value)
     root = merge(root, build_node(sections))
 
-    simulation = check_simulation(source, root, task=task)
+    simulation = check_simulation(source, root, workload=workload)
     attacks = simulation.scenario.attacks
     source.require(not (attacks.trainers or attacks.validators), "attacks", "are chosen by the search; leave them out.")
-    return SimulationSpec(simulation.scenario, simulation.settings, simulation.task, write_node(root))
+    return SimulationSpec(simulation.scenario, simulation.settings, simulation.workload, write_node(root))
 
 
 def run_search(
     chain: SimulationSpec,
-    task: Task | None,
+    workload: Workload | None,
     options: SearchOptions,
     directory: Path,
     announce: Callable[[str], None] = lambda _: None,
@@ -209,7 +214,7 @@ def run_search(
 
     Args:
         chain: The result of ``load_chain``.
-        task: A task object, or None for the task that ``chain`` names.
+        workload: A task object, or None for the task that ``chain`` names.
         options: The adversary, and how long to search.
         directory: Where the search's state and report are stored.
         announce: A function that is called with a sentence about each finished run.
@@ -222,9 +227,9 @@ def run_search(
     settings = chain.settings
     if _count_attackers(options.attackers_ppm, settings.trainers) == settings.trainers:
         raise UsageError("All trainers would attack, so there is no baseline; lower the share of attackers.")
-    adversary = _build_adversary(settings, task or get_task(settings.task), options)
+    adversary = _build_adversary(settings, workload or get_workload(settings.task), options)
 
-    simulator = Simulator(chain.text, task)
+    simulator = Simulator(chain.text, workload)
     with lock_directory(directory):
         if list_contents(directory) and not (directory / STATE).is_file():
             raise UsageError(f"{directory} is not empty and holds no search; choose another --out.")
@@ -253,7 +258,7 @@ def run_search(
     )
 
 
-def _build_adversary(settings: ResolvedSettings, task: Task, options: SearchOptions) -> Adversary:
+def _build_adversary(settings: ResolvedSettings, workload: Workload, options: SearchOptions) -> Adversary:
     """Return the families to search. This loads the data, so that mistakes are found before anything is written."""
     if options.validator_families and not options.lying_ppm:
         raise UsageError("An attack by validators needs validators that lie; add --lying-validators 25%.")
@@ -263,9 +268,9 @@ def _build_adversary(settings: ResolvedSettings, task: Task, options: SearchOpti
     if options.lying_ppm:
         validator_families = [load_validator_family(text) for text in options.validator_families or LIES]
 
-    build_shards(settings, task)  # before the model, because some tasks build it from examples
+    open_learners(settings, workload)  # before the model, because some tasks build it from examples
     # By default, also search false running statistics if the model has any.
-    if not options.families and any(tensor.kind in ("buffer", "variance") for tensor in task.model_info().tensors):
+    if not options.families and any(tensor.kind in ("buffer", "variance") for tensor in workload.model_info().tensors):
         trainer_families.append(load_trainer_family("false_statistics"))
     return Adversary(tuple(trainer_families), tuple(validator_families))
 

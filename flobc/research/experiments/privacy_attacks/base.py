@@ -15,7 +15,7 @@ from flobc.errors import UsageError
 from flobc.learning.frameworks.pytorch.batches import Batch, load_batch
 from flobc.learning.frameworks.pytorch.objectives import find_scores
 from flobc.learning.frameworks.pytorch.task import TorchTask
-from flobc.learning.task_api.capabilities import ExportableTask, has_capability
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.task import Examples, Task, TrainSettings, Vector
 from flobc.protocol.genesis import ModelSpec
 
@@ -74,7 +74,8 @@ class BackgroundKnowledge:
         Raises:
             UsageError: If the task has no PyTorch model.
         """
-        module = self.task.restore_model(vector, self.model) if has_capability(self.task, ExportableTask) else None
+        exporter = as_workload(self.task).exporter
+        module = None if exporter is None else exporter.restore_model(vector, self.model)
         if not isinstance(module, nn.Module):
             raise UsageError(f"Leakage can only be measured with a model in torch, but {self.task.name} has none.")
         return module

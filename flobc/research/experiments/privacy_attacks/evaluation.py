@@ -19,9 +19,9 @@ from typing import Any
 import numpy as np
 
 from flobc.learning.frameworks.pytorch.batches import list_used
+from flobc.learning.learners.shards import Shards
 from flobc.learning.task_api.task import Examples, concatenate
 from flobc.node.seeds import derive_seed
-from flobc.preparation.data_shards import Shards
 from flobc.preparation.genesis_builder import PreparedChain
 from flobc.research.experiments.privacy_attacks.base import (
     AttackResult,
@@ -83,7 +83,7 @@ class LeakageEvaluation:
         prepared = self.chain.prepared
         sample = concatenate(list(self.shards.validators))
         training = prepared.settings.training.at_round(self.last.block.height - 1)
-        return BackgroundKnowledge(prepared.task, prepared.genesis.model, training, sample)
+        return BackgroundKnowledge(self.shards.task, prepared.genesis.model, training, sample)
 
     @cached_property
     def last(self) -> PublicRound:

@@ -17,6 +17,7 @@ from flobc.learning.data.partitioning import split_three_ways
 from flobc.learning.frameworks.pytorch.personalized_task import PersonalizedTask
 from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.frameworks.thread_limits import limit_threads
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.privacy.dp_sgd import require_gradients
 from flobc.learning.task_api.calls import (
     describe_lost_capabilities,
@@ -172,7 +173,7 @@ def test_a_subclass_is_told_what_it_loses_before_it_trains(caplog):
         def measure(self, vector, examples):
             return {"loss": 0.0}
 
-    resolve({}, Measured("measured", lambda: nn.Linear(6, 3), load))
+    resolve({}, as_workload(Measured("measured", lambda: nn.Linear(6, 3), load)))
     training, scoring = (message for message in caplog.messages if message.startswith("The task measured replaces"))
     assert "(train_many)" in training
     assert "(evaluate_with_metric)" in scoring

@@ -39,7 +39,7 @@ from flobc.learning.data.party_files import find_nonfinite_value
 from flobc.learning.frameworks.pytorch.batch_cache import BatchCache
 from flobc.learning.frameworks.pytorch.batches import Batch
 from flobc.learning.frameworks.pytorch.determinism import GeneratorStates
-from flobc.preparation.data_shards import load_training_shards, load_validation_shard
+from tests.support.learners import load_training_shards, load_validation_shard
 from tests.support.monai import import_monai
 
 SETTINGS = TrainSettings(batch_size=4, epochs=2)

@@ -23,18 +23,21 @@ from flobc.cli.main import main
 from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import DataError, UsageError
 from flobc.learning.frameworks.flower.record_encoding import decode_records, encode_records
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.calls import measure
 from flobc.learning.task_api.task import DataSource, Task
 from flobc.learning.tasks import get_task
+from flobc.learning.tasks.registry import get_workload
 from flobc.node.aggregation import build_optimizer
 from flobc.numerics.flat_vectors import Layout
 from flobc.numerics.server_optimizers import Moments, apply_optimizer
 from flobc.ops.local.system import create_system
-from flobc.preparation.data_shards import build_shards, load_training_shards, load_validation_shard
+from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import resolve
 from flobc.runtime.settings import TrainerSettings
 from flobc_trainer.task_setup import load_task
+from tests.support.learners import load_training_shards, load_validation_shard
 from tests.support.settings import make_settings, resolve_keywords
 
 APPS = Path(__file__).resolve().parents[3] / "support" / "flower_apps"
@@ -271,7 +274,7 @@ def test_invalid_use_of_what_belongs_to_the_app(messages: Task) -> None:
     with pytest.raises(UsageError, match="divides its data itself"):
         build_shards(make_settings(trainers=2, partition="label:2"), messages)
     with pytest.raises(UsageError, match="training settings of its own"):
-        resolve({"epochs": 2}, messages)
+        resolve({"epochs": 2}, as_workload(messages))
     with pytest.raises(UsageError, match="nothing to split"):
         messages.load(DataSource())
 
@@ -447,9 +450,9 @@ def test_a_system_and_its_trainers_say_before_they_start_that_a_strategy_gets_no
     task: str, warnings: int, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     settings = make_settings(task=task, trainers=2, validators=1)
-    create_system(tmp_path / "chain", settings, get_task(task), 1)
+    create_system(tmp_path / "chain", settings, get_workload(task), 1)
     places = {"kafka": "kafka:9092", "genesis": "genesis", "data": "data", "ledgers": "ledger:7000", "key": "key"}
-    load_task(prepare_chain(settings, get_task(task)).genesis, TrainerSettings(**places, index=0, shards=2), 1)
+    load_task(prepare_chain(settings, get_workload(task)).genesis, TrainerSettings(**places, index=0, shards=2), 1)
     assert caplog.text.count("the app's strategy Follower gets no evaluation results") == warnings
 
 
@@ -461,7 +464,8 @@ def test_an_app_gets_exact_updates_unless_an_option_asks_for_compression(
 ) -> None:
     monkeypatch.setattr("flobc.preparation.codec_choice.COMPRESS_FROM", 2)
     assert (
-        prepare_chain(resolve_keywords(**{"task": ADAPTIVE, **given}), get_task(ADAPTIVE)).genesis.params.codec == codec
+        prepare_chain(resolve_keywords(**{"task": ADAPTIVE, **given}), get_workload(ADAPTIVE)).genesis.params.codec
+        == codec
     )
     assert ("the preset flower has no backstop" in caplog.text) == ("preset" not in given)
 

@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 
 from flobc import DataSource, Evaluation, Examples, Trigger, UsageError
+from flobc.learning.learners.triggers import build_probes, measure_triggers
 from flobc.learning.task_api.trigger_results import TriggerResult, describe_backdoors
-from flobc.learning.task_api.triggers import build_probes, measure_triggers
 from tests.support.trigger_task import set_last_feature
 
 MARK = partial(set_last_feature, 9.0)

@@ -6,6 +6,7 @@ import torch
 
 from flobc import Examples
 from flobc.learning.frameworks.pytorch.batches import Batch
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.validation_budget import sample_evenly
 from flobc.learning.tasks import get_task
 from flobc.learning.tasks.pretrained import TEXTS, arrange_batches
@@ -54,7 +55,7 @@ def test_a_pretrained_model_has_no_server_optimiser_by_default(given, expected):
 
 def test_a_pretrained_task_that_is_given_as_an_object_has_none_either():
     task = get_task("data:images?model=owner/name")
-    assert resolve({}, task).settings.params.optimizer.name == "none"
+    assert resolve({}, as_workload(task)).settings.params.optimizer.name == "none"
 
 
 def test_a_sample_of_numbers_covers_their_range():

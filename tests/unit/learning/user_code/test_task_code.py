@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from flobc.errors import DataError, UsageError
-from flobc.learning.tasks.registry import get_agreed_task
+from flobc.learning.tasks.registry import get_agreed_workload
 from flobc.learning.user_code.task_code import compute_code_digest, find_task_code, guess_torch_use, validate_same_code
 from flobc.preparation.resolve import resolve
 from flobc.protocol.genesis import validate_genesis
@@ -159,7 +159,7 @@ def test_invalid_code_outside_the_digest_never_runs(tmp_path, monkeypatch, name,
         source.unlink()
     importlib.invalidate_caches()
     with pytest.raises(UsageError):
-        get_agreed_task(name, agreed)
+        get_agreed_workload(name, agreed)
     assert not Path("ran").exists()
 
 
@@ -169,7 +169,7 @@ def test_invalid_code_outside_the_digest_never_runs(tmp_path, monkeypatch, name,
 def test_invalid_path_outside_the_data(name):
     """CHAIN-36: nodes refuse it, and so no system is created with it."""
     with pytest.raises(UsageError, match="outside their data"):
-        get_agreed_task(f"data:{name}", b"")
+        get_agreed_workload(f"data:{name}", b"")
     with pytest.raises(UsageError, match="outside their data"):
         resolve({"task": f"data:{name}"}, purpose="system")
 

@@ -10,7 +10,7 @@ from flobc.chain.local_system_directory import SystemPlan, load_plan, save_plan
 from flobc.chain.run_directory import load_genesis, save_genesis_and_settings
 from flobc.cli.main import main
 from flobc.errors import DataError, UsageError
-from flobc.learning.tasks import get_task
+from flobc.learning.tasks.registry import get_workload
 from flobc.ops.load_test.local_scaler import LocalScaler
 from flobc.ops.local.system import INVITATION
 from flobc.preparation.genesis_builder import prepare_chain
@@ -33,7 +33,7 @@ def make_system(root: Path, admission: AdmissionParams | None = None, **plan: in
         params=dataclasses.replace(SIMPLE, admission=admission or AdmissionParams()),
     )
     members = identities("trainer", TRAINERS), identities("validator", VALIDATORS)
-    prepared = prepare_chain(settings, get_task(settings.task), members)
+    prepared = prepare_chain(settings, get_workload(settings.task), members)
     root.mkdir()
     save_genesis_and_settings(root, settings, prepared.genesis)
     save_plan(root, dataclasses.replace(PLAN, **plan))

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from examples.numpy_task import task
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.protocol.blocks import Reason
 from flobc.research.experiments.measures import MEASURES, TrialResult, measure, measure_simulation
 from flobc.research.experiments.statistics import build_bytes_curve, build_time_curve, build_trust_curves
@@ -23,12 +24,12 @@ attacks: {{trainers: ["sign_flip@[3]", "nan@[4]"]}}
 @pytest.fixture(scope="module")
 def chain(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
     folder: Path = tmp_path_factory.mktemp("chain")
-    return run_trial(read_simulation("trial.yaml", ATTACKED), task, directory=folder)[0]
+    return run_trial(read_simulation("trial.yaml", ATTACKED), as_workload(task), directory=folder)[0]
 
 
 @pytest.fixture(scope="module")
 def trial() -> TrialResult:
-    return TrialResult(measure_simulation(read_simulation("trial.yaml", ATTACKED), task))
+    return TrialResult(measure_simulation(read_simulation("trial.yaml", ATTACKED), as_workload(task)))
 
 
 def test_measures_of_updates_and_trust(chain: RunResult, trial: TrialResult) -> None:

@@ -10,6 +10,7 @@ from torch import nn
 from flobc import RunSettings, run
 from flobc.errors import DataError, UsageError
 from flobc.learning.frameworks.pytorch.task import TorchTask
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.task import Examples, Splits, compute_tensor_digest
 from flobc.preparation.genesis_builder import build_genesis, validate_same_model
 from flobc.protocol.genesis import get_chain_id, validate_genesis
@@ -35,7 +36,9 @@ def build_task(fill, width=8):
 
 
 def test_another_backbone_makes_another_chain():
-    first, second = (build_genesis(SETTINGS, build_task(fill), [b"\1" * 32], [b"\2" * 32])[0] for fill in (1.0, 2.0))
+    first, second = (
+        build_genesis(SETTINGS, as_workload(build_task(fill)), [b"\1" * 32], [b"\2" * 32])[0] for fill in (1.0, 2.0)
+    )
     assert first.initial_model == second.initial_model
     assert get_chain_id(first) != get_chain_id(second)
     tensors = {tensor.name: tensor for tensor in first.model.tensors}
@@ -55,10 +58,10 @@ def test_a_task_with_another_backbone_is_refused(tmp_path):
 
 
 def test_a_model_with_more_tensors_is_another():
-    genesis, _ = build_genesis(SETTINGS, build_task(1.0), [b"\1" * 32], [b"\2" * 32])
+    genesis, _ = build_genesis(SETTINGS, as_workload(build_task(1.0)), [b"\1" * 32], [b"\2" * 32])
     with pytest.raises(UsageError, match="other tensors"):
-        validate_same_model(TorchTask("more", lambda: nn.Linear(4, 2), load), genesis)
-    validate_same_model(build_task(1.0), genesis)
+        validate_same_model(as_workload(TorchTask("more", lambda: nn.Linear(4, 2), load)), genesis)
+    validate_same_model(as_workload(build_task(1.0)), genesis)
 
 
 def build_normed_task(loader):
@@ -79,21 +82,21 @@ def test_a_genesis_needs_examples_where_only_a_training_step_describes_the_model
     task = build_normed_task(load_nothing)
     assert task.model_info().tensors  # guessed, which does to look at the model
     with pytest.raises(DataError, match=r"trial training step of normed failed: There is no data here"):
-        build_genesis(SETTINGS, task, [b"\1" * 32], [b"\2" * 32])
+        build_genesis(SETTINGS, as_workload(task), [b"\1" * 32], [b"\2" * 32])
 
 
 def test_a_party_that_only_scores_describes_the_model_alike():
-    genesis, _ = build_genesis(SETTINGS, build_normed_task(load), [b"\1" * 32], [b"\2" * 32])
-    validate_same_model(build_normed_task(load_for_scoring), genesis)
+    genesis, _ = build_genesis(SETTINGS, as_workload(build_normed_task(load)), [b"\1" * 32], [b"\2" * 32])
+    validate_same_model(as_workload(build_normed_task(load_for_scoring)), genesis)
     with pytest.raises(
         UsageError, match=r"weight_u of normed is of kind frozen here, .* Check that this party had examples"
     ):
-        validate_same_model(build_normed_task(load_nothing), genesis)
+        validate_same_model(as_workload(build_normed_task(load_nothing)), genesis)
 
 
 @pytest.mark.parametrize("digest", [b"", b"short"])
 def test_invalid_frozen_tensor_without_digest(digest):
-    genesis, _ = build_genesis(SETTINGS, build_task(1.0), [b"\1" * 32], [b"\2" * 32])
+    genesis, _ = build_genesis(SETTINGS, as_workload(build_task(1.0)), [b"\1" * 32], [b"\2" * 32])
     tensors = tuple(replace(tensor, digest=digest) for tensor in genesis.model.tensors)
     with pytest.raises(UsageError, match="digest of"):
         validate_genesis(replace(genesis, model=replace(genesis.model, tensors=tensors)))

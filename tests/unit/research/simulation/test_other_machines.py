@@ -19,6 +19,7 @@ from flobc.chain.verification import verify_chain
 from flobc.errors import DataError, UsageError
 from flobc.learning.frameworks.pytorch.computed_tensors import describe_computed
 from flobc.learning.frameworks.pytorch.model_factory import describe_module
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.model_spec import build_model_spec, find_difference
 from flobc.model_export.export import export_folder, export_model
 from flobc.model_export.proof import verify_model
@@ -60,9 +61,9 @@ def root(tmp_path_factory):
 
 def test_a_node_accepts_rounding_but_no_other_formula(root):
     genesis = load_genesis(root)
-    validate_same_model(build_task(error=1e-6), genesis)
+    validate_same_model(as_workload(build_task(error=1e-6)), genesis)
     with pytest.raises(UsageError, match="frozen tensor table of table has other values"):
-        validate_same_model(build_task(period=101.0), genesis)
+        validate_same_model(as_workload(build_task(period=101.0)), genesis)
 
 
 def test_an_export_has_the_chains_bytes(root, tmp_path):
@@ -70,8 +71,8 @@ def test_an_export_has_the_chains_bytes(root, tmp_path):
         export_chain(reader, tmp_path / "chain.flobc.zip")
     with closing(open_chain(tmp_path / "chain.flobc.zip")) as reader:
         assert verify_chain(reader, full=False).complete
-        export_folder(reader, tmp_path / "model", task=build_task(error=1e-6))
-        export_model(reader, tmp_path / "one.safetensors", task=build_task(error=1e-6))
+        export_folder(reader, tmp_path / "model", workload=as_workload(build_task(error=1e-6)))
+        export_model(reader, tmp_path / "one.safetensors", workload=as_workload(build_task(error=1e-6)))
         assert build_continuation(reader).computed_tensors is not None
 
     assert verify_model(tmp_path / "model").tensors.absent == ()
@@ -83,8 +84,8 @@ def test_an_export_needs_no_data_to_find_the_computed_tensors(root, tmp_path):
     task = replace(build_task(error=1e-6), load_splits=lambda source: (source.directory / "absent.csv").read_text())
     task.describe_with(DataSource(tmp_path))
     with closing(open_chain(root)) as reader:
-        export_folder(reader, tmp_path / "model", task=task)
-        export_model(reader, tmp_path / "one.safetensors", task=task)
+        export_folder(reader, tmp_path / "model", workload=as_workload(task))
+        export_model(reader, tmp_path / "one.safetensors", workload=as_workload(task))
 
     for file in ("model/model.safetensors", "one.safetensors"):
         assert torch.equal(load_file(tmp_path / file)["table"], Model().table)
@@ -98,17 +99,19 @@ def build_with_a_change_that_the_sketch_hides():
 
 def test_invalid_export_with_a_change_that_the_sketch_hides(root, tmp_path):
     task = build_task(build_with_a_change_that_the_sketch_hides)
-    validate_same_model(task, load_genesis(root))
+    validate_same_model(as_workload(task), load_genesis(root))
     with closing(open_chain(root)) as reader, pytest.raises(UsageError, match="frozen tensor table"):
-        export_folder(reader, tmp_path / "model", task=task)
+        export_folder(reader, tmp_path / "model", workload=as_workload(task))
 
 
 def test_a_validator_stops_at_a_change_that_the_sketch_hides_once_it_has_the_vector(root, tmp_path):
     genesis = load_genesis(root)
-    ComputedTensors(build_task(error=1e-6), genesis, FileModels(root / "models")).check()
+    ComputedTensors(as_workload(build_task(error=1e-6)), genesis, FileModels(root / "models")).check()
 
     vectors = FileModels(tmp_path)
-    computed_tensors = ComputedTensors(build_task(build_with_a_change_that_the_sketch_hides), genesis, vectors)
+    computed_tensors = ComputedTensors(
+        as_workload(build_task(build_with_a_change_that_the_sketch_hides)), genesis, vectors
+    )
     computed_tensors.check()
     vectors.put(genesis.computed_tensors, FileModels(root / "models").get(genesis.computed_tensors))
     with pytest.raises(UsageError, match="frozen tensor table"):
@@ -119,7 +122,7 @@ def test_invalid_export_without_the_chains_bytes(root, tmp_path):
     copy = shutil.copytree(root, tmp_path / "copy")
     next(copy.glob(f"models/{load_genesis(root).computed_tensors.hex()}*")).unlink()
     with closing(open_chain(copy)) as reader, pytest.raises(DataError, match="lacks the chain's values"):
-        export_folder(reader, tmp_path / "model", task=build_task(error=1e-6))
+        export_folder(reader, tmp_path / "model", workload=as_workload(build_task(error=1e-6)))
 
 
 def test_a_run_resumes_from_its_stored_first_model(root, tmp_path):

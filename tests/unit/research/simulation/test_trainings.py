@@ -9,6 +9,7 @@ import pytest
 
 from examples.numpy_task import SoftmaxRegression, task
 from flobc.chain.run_directory import build_memory_stores
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.task import DataSource, Examples, TrainResult, TrainSettings, Vector
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
@@ -69,7 +70,7 @@ class Simulation:
 @pytest.fixture
 def simulation():
     many = ManySoftmax()
-    prepared = prepare_chain(build_settings(), many)
+    prepared = prepare_chain(build_settings(), as_workload(many))
     stores = build_memory_stores(prepared.genesis)
     stores.models.put(prepared.genesis.initial_model, prepared.initial_model)
     with ThreadPoolExecutor(2) as executor:

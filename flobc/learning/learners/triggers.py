@@ -17,8 +17,10 @@ from dataclasses import dataclass
 import numpy as np
 
 from flobc.errors import FlobcError, UsageError, describe_origin
-from flobc.learning.task_api.capabilities import Trigger, TriggerTask, has_capability
-from flobc.learning.task_api.task import DataSource, Examples, Task, Vector, map_arrays
+from flobc.learning.learners.models import Model
+from flobc.learning.learners.port import Learner
+from flobc.learning.task_api.capabilities import Trigger
+from flobc.learning.task_api.task import DataSource, Examples, map_arrays
 from flobc.learning.task_api.trigger_results import TriggerResult
 
 logger = logging.getLogger(__name__)
@@ -37,13 +39,12 @@ class Probe:
     marked: Examples
 
 
-def build_probes(task: Task, source: DataSource, examples: Examples) -> list[Probe]:
+def build_probes(validator: Learner, source: DataSource) -> list[Probe]:
     """Mark a validator's examples with each of the task's triggers.
 
     Args:
-        task: Any task. Only a ``TriggerTask`` has triggers.
-        source: Where the task finds them.
-        examples: The validator's shard.
+        validator: Has the examples.
+        source: Where the task finds its triggers.
 
     Returns:
         A probe for each trigger. If all examples have a trigger's target class, it is skipped with a warning.
@@ -51,17 +52,20 @@ def build_probes(task: Task, source: DataSource, examples: Examples) -> list[Pro
     Raises:
         UsageError: The triggers cannot be loaded, share a name, or do not fit the examples.
     """
-    if not has_capability(task, TriggerTask):
+    workload = validator.workload
+    if validator.examples is None:
         return []
 
     try:
-        triggers = list(task.load_triggers(source))
+        triggers = list(workload.load_triggers(source))
         _validate_names(triggers)
-        probes = [_build_probe(trigger, examples) for trigger in triggers]
+        probes = [_build_probe(trigger, validator.examples) for trigger in triggers]
     except FlobcError:
         raise
     except Exception as error:  # a user's task may raise anything
-        raise UsageError(f"The triggers of the task {task.name} cannot be used ({describe_origin(error)}).") from error
+        raise UsageError(
+            f"The triggers of the task {workload.name} cannot be used ({describe_origin(error)})."
+        ) from error
     return [probe for probe in probes if probe is not None]
 
 
@@ -103,12 +107,12 @@ def _build_probe(trigger: Trigger, examples: Examples) -> Probe | None:
     )
 
 
-def measure_triggers(task: Task, vector: Vector, probes: Sequence[Probe]) -> list[TriggerResult]:
+def measure_triggers(learner: Learner, model: Model, probes: Sequence[Probe]) -> list[TriggerResult]:
     """Test a model for backdoors.
 
     Args:
-        task: The chain's task, whose ``evaluate`` must report an accuracy.
-        vector: The model, float32 of shape (D,).
+        learner: Any learner of the chain's task, which must report an accuracy.
+        model: The model to test.
         probes: The result of :func:`build_probes`.
 
     Returns:
@@ -120,8 +124,8 @@ def measure_triggers(task: Task, vector: Vector, probes: Sequence[Probe]) -> lis
     results = []
     for probe in probes:
         try:
-            unmarked_share = task.evaluate(vector, probe.unmarked).accuracy
-            marked_share = task.evaluate(vector, probe.marked).accuracy
+            unmarked_share = learner.with_examples(probe.unmarked).evaluate(model).accuracy
+            marked_share = learner.with_examples(probe.marked).evaluate(model).accuracy
         except FlobcError:
             raise
         except Exception as error:  # a mistake in a trigger must not stop a validator

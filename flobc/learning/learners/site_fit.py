@@ -14,8 +14,8 @@ from statistics import fmean, median_high
 import numpy as np
 
 from flobc.errors import TransientError
-from flobc.learning.task_api.capabilities import PartitionedTask, has_capability
-from flobc.learning.task_api.task import Evaluation, Examples, Task, Vector
+from flobc.learning.learners.port import Learner
+from flobc.learning.task_api.task import Evaluation, Examples, Vector
 from flobc.text.formatting import show_count
 
 logger = logging.getLogger(__name__)
@@ -57,7 +57,7 @@ def choose_examples(train: Examples, validation: Examples) -> Examples:
     return examples[np.sort(np.random.default_rng(0).permutation(len(examples))[:MOST_EXAMPLES])]
 
 
-def measure_fit(task: Task, vector: Vector, num_trained: int, examples: Examples) -> Fit | None:
+def measure_fit(learner: Learner, vector: Vector, num_trained: int) -> Fit | None:
     """Return a model's fit to a site, or None if its examples are too few or the task gives no usable loss.
 
     The fit is the better of two measures, because each alone misjudges ordinary sites. The part of a constant answer's
@@ -65,25 +65,24 @@ def measure_fit(task: Task, vector: Vector, num_trained: int, examples: Examples
     a site with only one class.
 
     Args:
-        task: Any task. Only its ``evaluate`` is called.
+        learner: Has the result of ``choose_examples``, or a validation partition without rows.
         vector: The model, float32 of shape (D,).
         num_trained: How many of its first coordinates are trained. With all of them 0, it ignores its input.
-        examples: The result of ``choose_examples``, or the validation partition of a task that divides its data itself.
     """
     constant_model = np.array(vector)
     constant_model[:num_trained] = 0
-    measured = task.evaluate(vector, examples)
+    measured = learner.evaluate(vector)
     if measured.examples < _FEWEST_EXAMPLES:
         return None
 
     try:
         with np.errstate(all="ignore"):  # a task may divide by a norm
-            constant_loss = task.evaluate(constant_model, examples).loss
-        kappa = _measure_kappa(task, vector, examples, measured, constant_loss)
+            constant_loss = learner.evaluate(constant_model).loss
+        kappa = _measure_kappa(learner, vector, measured, constant_loss)
     except TransientError:
         raise
     except Exception as error:  # a user's task may raise anything for such a model, or for made-up examples
-        logger.info("The first model of %s cannot be compared with a guess: %s", task.name, error)
+        logger.info("The first model of %s cannot be compared with a guess: %s", learner.workload.name, error)
         return None
 
     if not 0 < constant_loss < math.inf or math.isnan(measured.loss):
@@ -91,13 +90,15 @@ def measure_fit(task: Task, vector: Vector, num_trained: int, examples: Examples
     return Fit(round(100 * min(1, max(0, kappa, 1 - measured.loss / constant_loss))), measured.examples)
 
 
-def _measure_kappa(task: Task, vector: Vector, examples: Examples, measured: Evaluation, constant_loss: float) -> float:
+def _measure_kappa(learner: Learner, vector: Vector, measured: Evaluation, constant_loss: float) -> float:
     """Return the part of the errors on shuffled labels that a model avoids on the true ones, or 0 if it is unknown."""
-    # The labels of partitions stay inside the task.
-    if math.isnan(measured.accuracy) or has_capability(task, PartitionedTask) or not constant_loss > 0:
+    examples = learner.rows
+    if math.isnan(measured.accuracy) or examples is None or not constant_loss > 0:
         return 0
     shuffles = np.random.default_rng(0).permuted(np.tile(np.arange(len(examples)), (_SHUFFLES, 1)), axis=1)
-    shuffled = [task.evaluate(vector, Examples(examples.features, examples.labels[rows])) for rows in shuffles]
+    shuffled = [
+        learner.with_examples(Examples(examples.features, examples.labels[rows])).evaluate(vector) for rows in shuffles
+    ]
     chance = fmean(each.accuracy for each in shuffled)
     kappa = (measured.accuracy - chance) / (1 - chance) if chance < 1 else 0
 

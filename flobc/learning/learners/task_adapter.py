@@ -1,0 +1,241 @@
+"""The adapter that serves any ``Task`` and its capabilities through the port."""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from math import nan
+from typing import Any, TypeIs, override
+
+from flobc.errors import UsageError
+from flobc.learning.learners.models import Model, read_vector
+from flobc.learning.learners.port import DataPlan, Learner, Learners, OwnNode, Trained, TrainJob, Workload
+from flobc.learning.privacy.default_generators import secret_defaults
+from flobc.learning.privacy.dp_sgd import Mechanism, require_gradients, train_privately
+from flobc.learning.task_api import calls
+from flobc.learning.task_api.capabilities import (
+    AdvisingTask,
+    ComputedTensorTask,
+    DataDependentTask,
+    ExportableTask,
+    LoopDeclaringTask,
+    NotingTask,
+    PartitionedTask,
+    RehearsingTask,
+    SerialTask,
+    SuggestingTask,
+    Suggestions,
+    Trigger,
+    TriggerTask,
+    has_capability,
+    has_members,
+    validate_capabilities,
+)
+from flobc.learning.task_api.shuffled_labels import compare_with_shuffled_labels
+from flobc.learning.task_api.task import (
+    DataSource,
+    Evaluation,
+    Examples,
+    ModelInfo,
+    Task,
+    TrainResult,
+    TrainSettings,
+    Vector,
+)
+from flobc.learning.task_api.unread_settings import requiring_reads
+from flobc.protocol.chain_metric import ChainMetric
+from flobc.protocol.genesis import ModelSpec
+from flobc.text.warning_once import warn_once
+
+
+def is_trainable(item: object) -> TypeIs[Task | Workload]:
+    """Return whether ``as_workload`` takes this object."""
+    return isinstance(item, Workload) or has_members(item, Task)
+
+
+def as_workload(task: Task | Workload) -> Workload:
+    """Return the workload of a task. A script or a Flower app is one already.
+
+    Raises:
+        UsageError: The task has only a part of a capability.
+    """
+    return task if isinstance(task, Workload) else TaskWorkload(task)
+
+
+class TaskWorkload(Workload):
+    """Serves ``task``, which is a pure function of a vector and examples."""
+
+    def __init__(self, task: Task) -> None:
+        validate_capabilities(task)
+        self.task = task
+        self.name = task.name
+        self.default_settings = task.default_settings
+        self.has_own_loop = task.has_own_loop if has_capability(task, LoopDeclaringTask) else None
+        self.keeps_state = calls.is_stateful(task)
+        self.is_serial = has_capability(task, SerialTask) and task.is_serial
+        self.row_task = None if has_capability(task, PartitionedTask) else task
+        self.exporter = task if has_capability(task, ExportableTask) else None
+
+    @override
+    def model_info(self) -> ModelInfo:
+        return self.task.model_info()
+
+    @override
+    def initial_vector(self, seed: int) -> Vector:
+        return self.task.initial_vector(seed)
+
+    @override
+    def open(self, plan: DataPlan) -> Learners:
+        if has_capability(self.task, PartitionedTask):
+            splits = self.task.load_partitions(plan.source, plan.partitions)
+            trainers, validators = (
+                [TaskLearner(self, part[index : index + 1]) for index in range(len(part))]
+                for part in (splits.train, splits.validation)
+            )
+            return Learners(trainers, validators, TaskLearner(self, splits.test))
+
+        shards = plan.divide(self.task, plan.source)
+        test = TaskLearner(self, shards.test)
+        return Learners(_LazyLearners(test, shards.trainers), _LazyLearners(test, shards.validators), test, shards)
+
+    @override
+    def describe_with(self, source: DataSource, node: OwnNode | None = None) -> None:
+        if has_capability(self.task, DataDependentTask):
+            self.task.describe_with(source)
+
+    @override
+    def train(self, learners: Sequence[Learner], jobs: Sequence[TrainJob]) -> list[Trained]:
+        task = self.task
+        with requiring_reads(task, jobs[0].settings) as settings:
+            if self.keeps_state or not calls.has_train_many(task):
+                return super().train(learners, [job._replace(settings=settings) for job in jobs])
+
+            trainers = [learner for learner in learners if isinstance(learner, TaskLearner)]
+            starts = [read_vector(job.start) for job in jobs]
+            seeds = [job.seed for job in jobs]
+            with secret_defaults(seeds[0]) as seeded_libraries:
+                results = task.train_many(starts, [trainer.examples for trainer in trainers], settings, seeds)
+
+        if seeded_libraries and len(jobs) > 1:
+            raise UsageError(
+                "The task's train_many sets a global seed, so its trainers could get the same noise; give each a "
+                "generator with its own seed, or remove train_many."
+            )
+        if len(results) != len(jobs):
+            raise UsageError(f"{self.name} trained {len(results)} models instead of {len(jobs)}; fix its train_many.")
+        return [trainer.describe(result) for trainer, result in zip(trainers, results, strict=True)]
+
+    @override
+    def suggest_settings(self, trainers: int) -> Suggestions:
+        for warning in calls.describe_lost_capabilities(self.task):  # every way into a training asks for these
+            warn_once(warning)
+        return self.task.suggest_settings(trainers) if has_capability(self.task, SuggestingTask) else Suggestions()
+
+    @override
+    def get_chain_metric(self) -> ChainMetric | None:
+        return calls.get_chain_metric(self.task)
+
+    @override
+    def require_gradients(self) -> None:
+        require_gradients(self.task)
+
+    @override
+    def load_triggers(self, source: DataSource) -> Sequence[Trigger]:
+        return self.task.load_triggers(source) if has_capability(self.task, TriggerTask) else ()
+
+    @override
+    def rehearse_export(self, model: ModelSpec, build_task: Callable[[], Any] | None) -> None:
+        if has_capability(self.task, RehearsingTask):
+            self.task.rehearse_export(model, build_task)
+
+    @override
+    def build_computed_tensors(self, model: ModelSpec) -> Mapping[str, bytes]:
+        if has_capability(self.task, ComputedTensorTask):
+            return self.task.build_computed_tensors(model)
+        return super().build_computed_tensors(model)
+
+    @override
+    def list_notes(self) -> Sequence[str]:
+        return self.task.notes if has_capability(self.task, NotingTask) else ()
+
+
+class TaskLearner(Learner):
+    """Calls a task with the same examples each time."""
+
+    workload: TaskWorkload
+    examples: Examples
+
+    def __init__(self, workload: TaskWorkload, examples: Examples) -> None:
+        super().__init__(workload)
+        self.examples = examples
+
+    @property
+    def _task(self) -> Task:
+        return self.workload.task  # not stored, because a worker process replaces the workload with its own
+
+    @property
+    @override
+    def prefers_batches(self) -> bool:
+        return calls.has_train_many(self._task) and self._task.prefers_many(self.examples)
+
+    @override
+    def with_examples(self, examples: Examples) -> Learner:
+        return TaskLearner(self.workload, examples)
+
+    def describe(self, result: TrainResult, state: bytes = b"") -> Trained:
+        """Return the result of a training on these examples. Only the task knows the size of a partition."""
+        examples = max(1, result.examples) if self.rows is None else len(self.rows)
+        return Trained(result.vector, examples, result.loss, result.steps, state)
+
+    @override
+    def train(self, job: TrainJob) -> Trained:
+        arguments = (read_vector(job.start), self.examples, job.settings, job.seed)
+        if calls.is_stateful(self._task):
+            return self.describe(*self._task.train_with_state(*arguments, job.state))
+        return self.describe(self._task.train(*arguments))
+
+    @override
+    def fit(self, model: Model, settings: TrainSettings, seed: int) -> Model:
+        return self._task.train(read_vector(model), self.examples, settings, seed).vector
+
+    @override
+    def train_privately(self, job: TrainJob, mechanism: Mechanism, secret: bytes) -> Trained:
+        rate = job.settings.learning_rate
+        vector = train_privately(self._task, read_vector(job.start), self.examples, rate, mechanism, secret)
+        return Trained(vector, self.size, nan, steps=self.size)
+
+    @override
+    def evaluate(self, model: Model) -> Evaluation:
+        return self._task.evaluate(read_vector(model), self.examples)
+
+    @override
+    def evaluate_with_metric(self, model: Model, name: str) -> tuple[Evaluation, float]:
+        return calls.evaluate_with_metric(self._task, read_vector(model), self.examples, name)
+
+    @override
+    def judge(self, models: Sequence[Model]) -> list[Evaluation]:
+        return calls.judge_many(self._task, list(map(read_vector, models)), self.examples)
+
+    @override
+    def measure(self, model: Model) -> dict[str, float]:
+        return calls.measure(self._task, read_vector(model), self.examples)
+
+    @override
+    def list_advice(self, model: Model, *, is_private: bool) -> Sequence[str]:
+        if has_capability(self._task, AdvisingTask):
+            return self._task.list_advice(read_vector(model), self.examples, is_private=is_private)
+        return () if self.rows is None else compare_with_shuffled_labels(self._task, read_vector(model), self.rows)
+
+
+class _LazyLearners(Sequence[Learner]):
+    """A learner like ``like`` for each shard. It is made when it is asked for, so sleeping trainers need no memory."""
+
+    def __init__(self, like: Learner, shards: Sequence[Examples]) -> None:
+        self._like = like
+        self._shards = shards
+
+    def __len__(self) -> int:
+        return len(self._shards)
+
+    def __iter__(self) -> Iterator[Learner]:
+        return map(self._like.with_examples, self._shards)
+
+    def __getitem__(self, index: int) -> Learner:  # type: ignore[override]
+        return self._like.with_examples(self._shards[index])
