@@ -1,6 +1,7 @@
 """The settings of services: variables ``FLOBC_...`` from the environment or a file, read once at the start."""
 
 import dataclasses
+import json
 import re
 from collections.abc import Collection
 from pathlib import Path
@@ -199,6 +200,13 @@ class TrainerSettings(LearnerSettings):
         return Path(text.replace(INDEX, str(index)))
 
 
+class ExperimentSettings(TrainerSettings):
+    """A trainer's settings, and what its trainers do differently. An entry without ``@[NUMBER]`` applies to all."""
+
+    attacks: tuple[str, ...] = Field(default=(), description='JSON list such as ["sign_flip:factor=3@[4]"]')
+    slowdowns: tuple[str, ...] = Field(default=(), description='JSON list of factors such as ["20@[5]"]')
+
+
 class ValidatorSettings(ServerSettings, LearnerSettings):
     """A validator's settings."""
 
@@ -281,6 +289,39 @@ class ExplorerSettings(ProgramSettings):
         return self.web_certificate, self.web_key
 
 
+SETTINGS_BY_ROLE: dict[str, type[ProgramSettings]] = {
+    "trainer": TrainerSettings,
+    "validator": ValidatorSettings,
+    "ledger": LedgerSettings,
+    "explorer": ExplorerSettings,
+}
+
+
+def name_variable(kind: type[BaseModel], field: str) -> str:
+    """Return the variable that sets a field of these settings.
+
+    Raises:
+        TypeError: If there is no such field. A service would ignore its variable.
+    """
+    if field not in kind.model_fields:
+        raise TypeError(f"{kind.__name__} has no field {field}.")
+    return f"FLOBC_{field.upper()}"
+
+
+def build_variables(kind: type[BaseModel], /, **values: object) -> dict[str, str]:
+    """Return the variables that give these values to fields of the settings ``kind``. None sets no variable.
+
+    Raises:
+        TypeError: If there is no such field, even if its value is None.
+    """
+    variables = {name_variable(kind, field): value for field, value in values.items()}
+    return {
+        name: json.dumps(value) if isinstance(value, list | dict) else str(value)
+        for name, value in variables.items()
+        if value is not None
+    }
+
+
 class KafkaCommand(KafkaAccess, BaseSettings):
     """How a command authenticates to Kafka. It reads the same variables as services do, but not the address."""
 
@@ -348,11 +389,8 @@ def load_settings[S: BaseSettings](kind: type[S], file: Path | None = None) -> S
         UsageError: If a variable is wrong, or variables contradict each other. The message names them.
     """
     if file is not None:
-        settings_classes = (TrainerSettings, ValidatorSettings, LedgerSettings, ExplorerSettings, kind)
-        known_variables = {
-            f"FLOBC_{name.upper()}" for settings_class in settings_classes for name in settings_class.model_fields
-        }
-        validate_settings_file(file, known_variables)
+        kinds = (*SETTINGS_BY_ROLE.values(), kind)
+        validate_settings_file(file, {name_variable(each, field) for each in kinds for field in each.model_fields})
 
     return read_settings(kind, _env_file=file)
 

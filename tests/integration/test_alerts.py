@@ -341,7 +341,7 @@ def start_a_validator_without_kafka(stage: Stage) -> Iterator[None]:
 def start_a_trainer_with_an_old_certificate(stage: Stage) -> Iterator[None]:
     tls = build_tls(build_authority(stage.moods.with_name("authority")), "trainer", days=2)
     stage.system.kill("trainer-0")
-    files = {f"GRPC_{name.upper()}": str(getattr(tls, name)) for name in ("ca", "certificate", "key")}
+    files = {f"FLOBC_GRPC_{name.upper()}": str(getattr(tls, name)) for name in ("ca", "certificate", "key")}
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(local_system, "build_access_variables", lambda *given: build_access_variables(*given) | files)
         stage.system.start("trainer-0")

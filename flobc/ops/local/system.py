@@ -93,7 +93,19 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.params import list_plugin_rules
 from flobc.research.attacks.attacker_builder import fit_attack
 from flobc.research.attacks.registry import build_attacks, parse_service_attack
-from flobc.runtime.settings import FILE_PREFIX
+from flobc.runtime.settings import (
+    FILE_PREFIX,
+    ExperimentSettings,
+    ExplorerSettings,
+    LearnerSettings,
+    LedgerSettings,
+    ProgramSettings,
+    ServiceSettings,
+    TrainerSettings,
+    ValidatorSettings,
+    build_variables,
+    name_variable,
+)
 from flobc.text.formatting import show_count
 
 logger = logging.getLogger(__name__)
@@ -330,17 +342,13 @@ def _build_launch(root: Path, settings: ResolvedSettings, plan: SystemPlan, role
 
     if role == "trainer":
         # Validators need no share of the cores, because they mostly work while trainers wait.
-        if not os.environ.get("FLOBC_LAUNCHER"):  # each of a launcher's ranks would take the whole share
+        if not os.environ.get(name_variable(TrainerSettings, "launcher")):  # each rank would take the whole share
             environment[THREADS_VARIABLE] = str(count_training_threads(plan.trainers))
 
         variables = _build_experiment_variables(root, settings, plan, plan.list_trainers(index))
         if variables:
             program = EXPERIMENTAL_TRAINER
             environment |= variables
-    elif role == "explorer":
-        experiment = find_annotations(root).experiment
-        if experiment:
-            environment["FLOBC_EXPERIMENT"] = json.dumps(experiment)
 
     return Launch(get_process(root, role, index), role, program, environment)
 
@@ -352,13 +360,11 @@ def _build_experiment_variables(
     sites = [site.name for site in load_sites(root)] if settings.attacks or plan.slowdowns else []
     attacks = choose_attackers(map(split_share, settings.attacks), settings.trainers, "trainer", sites)
     slowdowns = choose_slowdowns(plan.slowdowns, settings.trainers, sites)
-    choices_by_variable: dict[str, Mapping[int, object]] = {"FLOBC_ATTACKS": attacks, "FLOBC_SLOWDOWNS": slowdowns}
 
-    variables = {}
-    for variable, by_trainer in choices_by_variable.items():
-        if entries := [f"{by_trainer[trainer]}@[{trainer}]" for trainer in trainers if trainer in by_trainer]:
-            variables[variable] = json.dumps(entries)
-    return variables
+    def list_entries(by_trainer: Mapping[int, object]) -> list[str] | None:
+        return [f"{by_trainer[trainer]}@[{trainer}]" for trainer in trainers if trainer in by_trainer] or None
+
+    return build_variables(ExperimentSettings, attacks=list_entries(attacks), slowdowns=list_entries(slowdowns))
 
 
 def stop_system(root: Path, say: Say) -> list[str]:
@@ -445,81 +451,82 @@ def _build_environment(
 ) -> dict[str, str]:
     """Return the variables that configure one service."""
     node = root / "nodes" / f"{role}-{index}"
-    environment = {"GENESIS": str(root / "genesis"), "DATA": str(node), "KAFKA": plan.kafka}
-    environment |= build_access_variables(root, role)
-    if (root / "kafka").is_dir():  # the system's own broker, whose files are read by their names without a prefix
-        environment["KAFKA_TOPIC_PREFIX"] = ""
-    if plan.traces and role != "explorer":
-        environment["TRACES_FILE"] = str(root / "traces" / f"{role}-{index}.jsonl")
 
     # By starting a system, the user allows its plug-in rules. The user's own variable adds the rules of later plans.
     rules = [rule.source for rule in list_plugin_rules(settings.params)]
-    environment["ALLOW_RULES"] = ",".join([*rules, os.environ.get(ALLOW_VARIABLE, "")]).strip(",")
+    allowed_rules = ",".join([*rules, os.environ.get(ALLOW_VARIABLE, "")]).strip(",")
+    variables = build_variables(ProgramSettings, genesis=root / "genesis", allow_rules=allowed_rules)
+    variables |= build_access_variables(root, role)
 
-    if role in LEARNERS:
-        environment |= _build_learner_variables(node, settings, plan, index)
+    if role == "explorer":
+        return variables | build_variables(
+            ExplorerSettings,
+            data=node,
+            ledgers=",".join(plan.ledgers),
+            listen=plan.explorer,
+            rounds=plan.rounds,
+            sites=root / SITE_NODES if (root / SITE_NODES).exists() else None,
+            experiment=dict(find_annotations(root).experiment) or None,
+        )
+
+    variables |= build_variables(
+        ServiceSettings,
+        data=node,
+        kafka=plan.kafka,
+        # The files of the system's own broker are read by their names without a prefix.
+        kafka_topic_prefix="" if (root / "kafka").is_dir() else None,
+        traces_file=root / "traces" / f"{node.name}.jsonl" if plan.traces else None,
+    )
+    validators = f"{FILE_PREFIX}{root / VALIDATORS}"
+    if role == "ledger":
+        return variables | build_variables(
+            LedgerSettings,
+            redis=plan.redis,
+            listen=plan.ledgers[index],
+            validators=validators,
+            keep_blocks=plan.keep_blocks,
+            archive=root / ARCHIVE if plan.keep_blocks else None,
+        )
+
+    variables |= build_variables(
+        LearnerSettings,
+        key=node / "key",
+        index=index,
+        partition=settings.partition,
+        seed=settings.seed,
+        data_sets=settings.data_directory,
+        keep_updates=plan.keeps_updates,
+        rounds=plan.rounds,
+        metrics=os.environ.get(name_variable(LearnerSettings, "metrics"), f"{HOST}:0"),  # load tests read them
+    )
     if role == "trainer":
-        environment |= _build_trainer_variables(root, settings, plan, index)
-    elif role == "validator":
-        environment |= {
-            "SHARDS": str(settings.validators),
-            "REUSE_SHARDS": str(index >= settings.validators),
-            "VALIDATOR_PARTITION": settings.validator_partition,
-            "LISTEN": plan.validators[index],
-            "VALIDATORS": f"{FILE_PREFIX}{root / VALIDATORS}",
-            "INITIAL_MODEL": str(root / "initial"),
-        }
-    elif role == "ledger":
-        environment |= {
-            "REDIS": plan.redis,
-            "LISTEN": plan.ledgers[index],
-            "VALIDATORS": f"{FILE_PREFIX}{root / VALIDATORS}",
-            "KEEP_BLOCKS": str(plan.keep_blocks),
-        }
-        if plan.keep_blocks:
-            environment["ARCHIVE"] = str(root / ARCHIVE)
-    elif role == "explorer":
-        environment |= {"LEDGERS": ",".join(plan.ledgers), "LISTEN": plan.explorer, "ROUNDS": str(plan.rounds)}
-        if (root / SITE_NODES).exists():
-            environment["SITES"] = str(root / SITE_NODES)
-
-    return {f"FLOBC_{name}": value for name, value in environment.items()}
-
-
-def _build_learner_variables(node: Path, settings: ResolvedSettings, plan: SystemPlan, index: int) -> dict[str, str]:
-    """Return the variables that trainers and validators have in common. ``node`` is the service's directory."""
-    variables = {
-        "KEY": str(node / "key"),
-        "INDEX": str(index),
-        "PARTITION": settings.partition,
-        "SEED": str(settings.seed),
-        "KEEP_UPDATES": str(plan.keeps_updates),
-        "ROUNDS": str(plan.rounds),
-        "METRICS": os.environ.get("FLOBC_METRICS", f"{HOST}:0"),  # load tests read them
-    }
-    if settings.data_directory is not None:
-        variables["DATA_SETS"] = str(settings.data_directory)
-    return variables
+        return variables | _build_trainer_variables(root, settings, plan, index)
+    return variables | build_variables(
+        ValidatorSettings,
+        shards=settings.validators,
+        reuse_shards=index >= settings.validators,
+        validator_partition=settings.validator_partition,
+        listen=plan.validators[index],
+        validators=validators,
+        initial_model=root / "initial",
+    )
 
 
 def _build_trainer_variables(root: Path, settings: ResolvedSettings, plan: SystemPlan, index: int) -> dict[str, str]:
     """Return the further variables of the trainer process with this index."""
-    variables = {
-        "SHARDS": str(settings.trainers),
-        "LEDGERS": ",".join(plan.ledgers),
-        "DP_EPSILON": str(settings.dp_epsilon),
-    }
-
-    if index * plan.trainers_per_process >= settings.trainers:
-        # All shards belong to genesis members, so a trainer that joins later reuses a member's shard.
-        variables["REUSE_SHARDS"] = "true"
-    if (root / INVITATION).is_file():
-        variables["INVITATION"] = str(root / INVITATION)
-
-    if plan.trainers_per_process > 1:
-        variables["KEY"] = str(root / "nodes" / f"trainer-{INDEX}" / "key")
-        variables["TRAINERS_PER_PROCESS"] = str(plan.trainers_per_process)
-    return variables
+    # All shards belong to genesis members, so a trainer that joins later reuses a member's shard.
+    joins_later = index * plan.trainers_per_process >= settings.trainers
+    shares_process = plan.trainers_per_process > 1
+    return build_variables(
+        TrainerSettings,
+        shards=settings.trainers,
+        reuse_shards=True if joins_later else None,
+        ledgers=",".join(plan.ledgers),
+        dp_epsilon=settings.dp_epsilon,
+        invitation=root / INVITATION if (root / INVITATION).is_file() else None,
+        key=root / "nodes" / f"trainer-{INDEX}" / "key" if shares_process else None,
+        trainers_per_process=plan.trainers_per_process if shares_process else None,
+    )
 
 
 def wait_until_serving(root: Path, role: str, index: int, address: str) -> None:

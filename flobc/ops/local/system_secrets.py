@@ -8,6 +8,7 @@ from flobc.adapters.kafka.connection import BUNDLED_USER
 from flobc.chain.local_system_directory import ARCHIVE, SystemPlan, get_process, get_server
 from flobc.host.own_servers import register_server
 from flobc.ops.generated_secrets import PASSWORD, ensure_password, generate_certificate, write_private_folder
+from flobc.runtime.settings import ExplorerSettings, LedgerSettings, ProgramSettings, ServiceSettings, build_variables
 
 _TLS = "tls"
 _EXPLORER = "nodes/explorer-0"
@@ -48,23 +49,27 @@ def register_system(root: Path, plan: SystemPlan) -> None:
 
 
 def build_access_variables(root: Path, role: str) -> dict[str, str]:
-    """Return a service's settings for authentication, without their prefix. They name files, and hold no secret."""
+    """Return a service's variables for authentication. They name files, and hold no secret."""
     if not has_secrets(root):  # the servers are someone else's
         return {}
 
     tls = TlsSettings.from_folder(root / _TLS)
-    variables = {"GRPC_CA": str(tls.ca), "GRPC_CERTIFICATE": str(tls.certificate), "GRPC_KEY": str(tls.key)}
+    variables = build_variables(ProgramSettings, grpc_ca=tls.ca, grpc_certificate=tls.certificate, grpc_key=tls.key)
     # An empty variable hides one of the user's, which is meant for another server.
     if role == "explorer":
-        variables["WEB_PASSWORD_FILE"] = str(root / _EXPLORER / PASSWORD)
+        variables |= build_variables(ExplorerSettings, web_password_file=root / _EXPLORER / PASSWORD)
     elif (root / "kafka" / PASSWORD).exists():
-        variables |= {
-            "KAFKA_SECURITY": "sasl_plaintext",
-            "KAFKA_SASL_MECHANISM": "PLAIN",
-            "KAFKA_USER": BUNDLED_USER,
-            "KAFKA_PASSWORD": "",
-            "KAFKA_PASSWORD_FILE": str(root / "kafka" / PASSWORD),
-        }
+        variables |= build_variables(
+            ServiceSettings,
+            kafka_security="sasl_plaintext",
+            kafka_sasl_mechanism="PLAIN",
+            kafka_user=BUNDLED_USER,
+            kafka_password="",
+            kafka_password_file=root / "kafka" / PASSWORD,
+        )
     if role == "ledger":
-        variables |= {"REDIS_USER": "", "REDIS_PASSWORD": "", "REDIS_PASSWORD_FILE": str(root / "redis" / PASSWORD)}
+        password_file = root / "redis" / PASSWORD
+        variables |= build_variables(
+            LedgerSettings, redis_user="", redis_password="", redis_password_file=password_file
+        )
     return variables

@@ -10,6 +10,7 @@ from flobc.errors import FlobcError
 from flobc.host.listeners import listen
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.launcher import HOST, Launch
+from flobc.runtime.settings import ServerSettings, build_variables
 from flobc_site.tunnels import Tunnels
 
 _START_S = 120.0
@@ -52,8 +53,8 @@ class OnDemandServer:
             with self._starting:
                 if process.pid is None and not self._is_closed:
                     self._port = find_free_port(HOST)
-                    environment = {**self._launch.environment, "FLOBC_LISTEN": f"{HOST}:{self._port}"}
-                    replace(self._launch, environment=environment).start_alone()
+                    address = build_variables(ServerSettings, listen=f"{HOST}:{self._port}")
+                    replace(self._launch, environment={**self._launch.environment, **address}).start_alone()
             process.wait_until(lambda: is_port_open(HOST, self._port), _START_S)
         except FlobcError as error:
             logger.warning("%s", error)

@@ -41,7 +41,6 @@ from flobc.explorer.login import build_link
 from flobc.extras import has_extra
 from flobc.host.process_pool import ProcessPool
 from flobc.learning.frameworks.thread_limits import THREADS_VARIABLE
-from flobc.learning.task_api import common_examples
 from flobc.learning.task_api.calls import closing_task
 from flobc.learning.task_api.task import Vector
 from flobc.learning.user_code.task_names import is_script
@@ -55,7 +54,19 @@ from flobc.runtime import connection_monitor, flood_monitor
 from flobc.runtime.health_issues import COMMON_EXAMPLES_WARNING_FILE, read_health_issues
 from flobc.runtime.main import EXIT_STOPPED
 from flobc.runtime.service_logs import set_up_logging
-from flobc.runtime.settings import KafkaCommand, read_settings
+from flobc.runtime.settings import (
+    ExplorerSettings,
+    KafkaCommand,
+    LearnerSettings,
+    LedgerSettings,
+    ProgramSettings,
+    ServiceSettings,
+    TrainerSettings,
+    ValidatorSettings,
+    build_variables,
+    name_variable,
+    read_settings,
+)
 from flobc.studies.rules.checks import MAX_SENTENCE, SiteMeasurement
 from flobc.studies.rules.recomputing import is_recomputed
 from flobc.studies.site.job_folder import MODELS
@@ -131,8 +142,8 @@ class Supervisor:
         self._backoff_s = _SLOW_CHECKS_INTERVAL_S / 2
 
         os.environ.update(self._plan.environment)
-        setting_files = [path for path in files.iterdir() if path.name != common_examples.FILE_NAME]
-        os.environ.update({f"FLOBC_{path.name.upper()}": str(path) for path in setting_files})
+        setting_files = {path.name: path for path in files.iterdir() if path.name in ServiceSettings.model_fields}
+        os.environ.update(build_variables(ServiceSettings, **setting_files))
         os.environ["no_grpc_proxy"] = HOST  # noqa: SIM112 - gRPC reads this name; a proxy cannot reach these nodes
 
     def start(self) -> Launch | None:
@@ -154,11 +165,11 @@ class Supervisor:
             (self._work / name).mkdir(exist_ok=True)
         if not self._has_result and not self._has_all_first_vectors():
             self._obtain_first_vectors()
-        if "FLOBC_REDIS" not in os.environ:
+        if name_variable(LedgerSettings, "redis") not in os.environ:
             # Without a sandbox, other studies share the machine's network.
             password = generate_password()
-            os.environ["FLOBC_REDIS_PASSWORD"] = password
-            os.environ["FLOBC_REDIS"] = start_redis(self._work / "redis", password=password).address
+            redis = start_redis(self._work / "redis", password=password)
+            os.environ.update(build_variables(LedgerSettings, redis=redis.address, redis_password=password))
 
         if self._job.plan.trains and not self._has_result:
             self._roles.append("trainer")
@@ -198,35 +209,48 @@ class Supervisor:
 
     def _build_launch(self, role: str) -> Launch:
         """Return how to start the node with this role: its process, its package and its ``FLOBC_`` variables."""
-        plan = self._plan
-        settings = {
-            "DATA": self._work / role,
-            "VALIDATORS": ",".join(plan.validators),
-            "LEDGERS": self._progress.ledger,
-            "LISTEN": plan.listen if role == "validator" else self._progress.ledger,
-            "ROUNDS": plan.rounds,
-            "METRICS": _find_forwarded(f"{role} metrics") or _choose_metrics_address(role),
-        }
+        metrics = _find_forwarded(f"{role} metrics") or _choose_metrics_address(role)
+        environment = build_variables(ServiceSettings, data=self._work / role, metrics=metrics)
+        environment |= self._build_role_variables(role) | self._job.plan.choose_hardware(role)
 
-        if role in ("trainer", "validator"):
-            settings |= {"KEY": self._inputs / f"{role}.key", "INDEX": 0, "SHARDS": 1, "SEED": plan.seed}
-            data_directory = self._job.find_data(TRAIN if role == "trainer" else VALIDATION)
-            settings |= {"DATA_SETS": data_directory, "DP_EPSILON": plan.dp_epsilon or 0}
-        if role == "validator":
-            settings["KEEP_PAYLOADS"] = self._recomputes
-            settings["VALIDATOR_PARTITION"] = "shared"  # all of the site's data, which its check has counted
-        if role == "explorer":
-            settings["WEB_PASSWORD_FILE"] = self._work / role / PASSWORD
-        if self._has_all_first_vectors():
-            settings["INITIAL_MODEL"] = self._inputs / MODELS
-
-        environment = {f"FLOBC_{name}": str(value) for name, value in settings.items()}
-        environment |= self._job.plan.choose_hardware(role)
         if role == "trainer":
             # Each of a launcher's ranks would take all threads of the study.
-            granted_threads = "1" if environment["FLOBC_LAUNCHER"] else os.environ.get(TRAINER_THREADS, "1")
+            has_launcher = environment[name_variable(TrainerSettings, "launcher")]
+            granted_threads = "1" if has_launcher else os.environ.get(TRAINER_THREADS, "1")
             environment[THREADS_VARIABLE] = self._plan.environment.get(THREADS_VARIABLE, granted_threads)
         return Launch(get_node(self._work, role), role, f"flobc_{role}", environment)
+
+    def _build_role_variables(self, role: str) -> dict[str, str]:
+        plan = self._plan
+        ledger = self._progress.ledger
+        validators = ",".join(plan.validators)
+        if role == "ledger":
+            return build_variables(LedgerSettings, listen=ledger, validators=validators)
+        if role == "explorer":
+            password_file = self._work / role / PASSWORD
+            return build_variables(
+                ExplorerSettings, ledgers=ledger, rounds=plan.rounds, web_password_file=password_file
+            )
+
+        variables = build_variables(
+            LearnerSettings,
+            key=self._inputs / f"{role}.key",
+            index=0,
+            shards=1,
+            seed=plan.seed,
+            rounds=plan.rounds,
+            data_sets=self._job.find_data(TRAIN if role == "trainer" else VALIDATION),
+        )
+        if role == "trainer":
+            return variables | build_variables(TrainerSettings, ledgers=ledger, dp_epsilon=plan.dp_epsilon or 0)
+        return variables | build_variables(
+            ValidatorSettings,
+            listen=plan.listen,
+            validators=validators,
+            keep_payloads=self._recomputes,
+            validator_partition="shared",  # all of the site's data, which its check has counted
+            initial_model=self._inputs / MODELS if self._has_all_first_vectors() else None,
+        )
 
     def _has_all_first_vectors(self) -> bool:
         """Return whether the input has the study's first vectors, and the site's check has seen all their values."""
@@ -450,7 +474,7 @@ def _choose_address(role: str) -> str:
 
 def _choose_metrics_address(role: str) -> str:
     """Return where a node serves its metrics: on consecutive ports from that of ``FLOBC_METRICS``, or nowhere."""
-    host, _, port = os.environ.get("FLOBC_METRICS", "").rpartition(":")
+    host, _, port = os.environ.get(name_variable(ProgramSettings, "metrics"), "").rpartition(":")
     if not port or role not in METRICS_ROLES:
         return ""
     if int(port) == 0:  # any free port

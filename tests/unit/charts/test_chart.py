@@ -4,13 +4,16 @@ import functools
 import itertools
 import json
 import re
-from typing import Any
 
 import pytest
 import yaml
 from kubernetes.utils import parse_quantity
 
-from flobc.runtime.settings import ExplorerSettings, LedgerSettings, TrainerSettings, ValidatorSettings
+from flobc.runtime.settings import (
+    SETTINGS_BY_ROLE,
+    ExperimentSettings,
+    name_variable,
+)
 from tests.support.chart import (
     CHART,
     EXAMPLES,
@@ -290,19 +293,22 @@ def test_equal_pods_go_to_different_nodes(example: str) -> None:
 
 @every_example
 def test_each_service_gets_exactly_the_variables_of_its_settings(example: str) -> None:
-
-    kinds: dict[str, Any] = {"trainer": TrainerSettings, "validator": ValidatorSettings, "ledger": LedgerSettings}
-    kinds |= {"explorer": ExplorerSettings}
     for name, labels, pod in list_pods(render_example(example)):
-        kind = kinds.get(labels["app.kubernetes.io/component"])
+        kind = SETTINGS_BY_ROLE.get(labels["app.kubernetes.io/component"])
         if kind is not None:
             entries = [entry["name"] for entry in pod["containers"][0]["env"]]
             given = {entry for entry in entries if entry.startswith("FLOBC_")}
-            known = {
-                f"FLOBC_{field.upper()}": description.is_required() for field, description in kind.model_fields.items()
-            }
+            known = {name_variable(kind, field): about.is_required() for field, about in kind.model_fields.items()}
             assert given <= known.keys(), name
             assert {field for field, required in known.items() if required} <= given, name
+
+
+def test_every_variable_in_the_templates_is_a_setting() -> None:
+    """This includes the variables that no example renders."""
+    kinds = (*SETTINGS_BY_ROLE.values(), ExperimentSettings)
+    known = {name_variable(kind, field) for kind in kinds for field in kind.model_fields}
+    text = "".join(path.read_text() for path in CHART.parent.glob("*/templates/*.*"))
+    assert set(re.findall(r"name: (FLOBC_\w+)[,\n]", text)) - known == {"FLOBC_DATA_DIR"}  # commands read it
 
 
 @every_example

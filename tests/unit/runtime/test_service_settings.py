@@ -26,11 +26,13 @@ from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.main import EXIT_STOPPED, EXIT_USAGE, describe_settings, run_service
 from flobc.runtime.service_logs import JsonFormatter, set_up_logging
 from flobc.runtime.settings import (
+    ExperimentSettings,
     LearnerSettings,
     LedgerSettings,
     ServiceSettings,
     TrainerSettings,
     ValidatorSettings,
+    build_variables,
     find_validator_addresses,
     load_settings,
     split_addresses,
@@ -463,3 +465,20 @@ def test_an_error_without_own_code_keeps_its_traceback() -> None:
     broken: Any = getattr
     with pytest.raises(TypeError, match="attribute name must be string"):
         run_service("flobc-node", "Is a node.", LedgerSettings, broken, arguments=())
+
+
+def test_built_variables_are_read_back_as_their_values(monkeypatch: pytest.MonkeyPatch) -> None:
+    values = {"genesis": Path("g"), "data": Path("d"), "key": Path("k"), "kafka": "k:1", "ledgers": "l:1"}
+    values |= {"index": 0, "shards": 2, "keep_updates": True, "dp_epsilon": float("inf"), "invitation": None}
+    for name, text in build_variables(ExperimentSettings, **values, attacks=["sign_flip@[0]"]).items():
+        monkeypatch.setenv(name, text)
+
+    settings = load_settings(ExperimentSettings)
+    assert {name: getattr(settings, name) for name in values} == values
+    assert settings.attacks == ("sign_flip@[0]",)
+
+
+@pytest.mark.parametrize("value", [1, None])
+def test_no_variable_is_built_that_the_service_would_ignore(value: int | None) -> None:
+    with pytest.raises(TypeError, match="LedgerSettings has no field rounds"):
+        build_variables(LedgerSettings, rounds=value)
