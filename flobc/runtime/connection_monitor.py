@@ -9,11 +9,9 @@ from pathlib import Path
 
 from cryptography import x509
 
-from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.ports.telemetry import Meter, PeerFault, PeerReports, describe_peer_fault
+from flobc.runtime.problems import ProblemFile
 
-FILE_NAME = "connection-warnings"
-"""Name of a file in a service's data directory. It lists the warnings for ``flobc doctor``, one a line."""
 RENEW_DAYS = 14
 """The limit of the alert CertificateExpiresSoon. By default, cert-manager has tried to renew for 16 days by then."""
 WARNING_S = 600
@@ -74,16 +72,20 @@ class ConnectionMonitor(PeerReports):
     Args:
         meter: Receives the time at which each certificate expires.
         files: The certificates and CAs to watch, as ``list_certificate_files`` returns them.
-        path: The file that lists the warnings while there are any. By default, none is written.
+        problems: Receives the warnings.
         clock: Returns the time in seconds since 1970.
     """
 
     def __init__(
-        self, meter: Meter, files: Mapping[str, Path], path: Path | None = None, clock: Callable[[], float] = time.time
+        self,
+        meter: Meter,
+        files: Mapping[str, Path],
+        problems: ProblemFile | None = None,
+        clock: Callable[[], float] = time.time,
     ) -> None:
         self._meter = meter
         self._files = files
-        self._path = path
+        self._problems = problems or ProblemFile()
         self._clock = clock
         self._throttled_s = -math.inf
         self._warnings: list[str] = []
@@ -124,16 +126,10 @@ class ConnectionMonitor(PeerReports):
         return warnings
 
     def report(self) -> None:
-        """Log each new warning, and keep the file current."""
+        """Log each new warning, and keep the service's problems current."""
         warnings = self.list_warnings()
         for warning in warnings:
             if warning not in self._warnings:
                 logger.warning("%s", warning)
         self._warnings = warnings
-
-        if self._path is not None:
-            with suppress(OSError):  # other parts report a full disk
-                if warnings:
-                    write_atomically(self._path, [f"{warning}\n".encode() for warning in warnings], fsync=False)
-                else:
-                    self._path.unlink(missing_ok=True)
+        self._problems.report("connections", warnings)

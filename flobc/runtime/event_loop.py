@@ -9,9 +9,10 @@ import gc
 import logging
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
+from pathlib import Path
 
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, ensure_topic
 from flobc.adapters.prometheus import Metrics
@@ -23,6 +24,7 @@ from flobc.ports.telemetry import NO_TRACES, Tracer
 from flobc.ports.topics import Topic, get_topic_names
 from flobc.protocol.genesis import Genesis
 from flobc.runtime.connection_monitor import ConnectionMonitor
+from flobc.runtime.problems import ProblemFile
 from flobc.runtime.watchdog import Watchdog
 
 UPDATE_PARTITIONS = 8
@@ -47,9 +49,12 @@ class EventLoop:
         workers: The number of worker threads. By default, one for each core.
         metrics: Records the service's metrics. By default, a new registry that is not served.
         tracer: Records the service's spans. By default, nothing is traced.
-        connections: Learns when Kafka throttles the service's topics. By default, one that watches no certificate.
+        directory: The service's data directory, for the file of its problems. By default, none is written.
+        certificates: The files whose expiry is watched, as ``list_certificate_files`` returns them.
 
     Attributes:
+        problems: What is wrong with the service.
+        connections: Learns when Kafka throttles the service's topics, or a peer fails.
         scheduler: Submits jobs to the workers, and posts events to the loop.
         stopping: Is set as soon as the service must stop. Threads wait for it instead of sleeping.
         failure: The first error that was passed to ``fail``.
@@ -64,11 +69,13 @@ class EventLoop:
         *,
         metrics: Metrics | None = None,
         tracer: Tracer = NO_TRACES,
-        connections: ConnectionMonitor | None = None,
+        directory: Path | None = None,
+        certificates: Mapping[str, Path] | None = None,
     ) -> None:
         self.metrics = metrics or Metrics()
         self.tracer = tracer
-        self.connections = connections or ConnectionMonitor(self.metrics, {})
+        self.problems = ProblemFile(directory)
+        self.connections = ConnectionMonitor(self.metrics, certificates or {}, self.problems)
 
         self._executor = ThreadPoolExecutor(workers or available_cores(), "flobc-worker", initializer=prepare_worker)
         self._added_executors: list[ThreadPoolExecutor] = []

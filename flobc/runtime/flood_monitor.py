@@ -10,11 +10,8 @@ forged one. So the messages state only what the bytes prove, and leave it to Kaf
 import logging
 from collections import Counter, defaultdict
 from collections.abc import Callable
-from contextlib import suppress
-from pathlib import Path
 from typing import Literal, NamedTuple, get_args
 
-from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.errors import AuthenticationError, RemoteProtocolError
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.telemetry import Meter
@@ -24,10 +21,9 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.voting import count_payload_bytes
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Join, UpdateChunk, find_kind, get_sender
+from flobc.runtime.problems import ProblemFile
 from flobc.text.formatting import show_count
 
-FILE_NAME = "floods"
-"""Name of a file in a service's data directory. It describes each flood that the service sees now."""
 WINDOW_MS = 60_000
 DISHONEST_LIMIT_BYTES = 100_000
 """For records that honest nodes send only by mistake, such as a few from a member that was just removed."""
@@ -94,16 +90,16 @@ class FloodMonitor:
         meter: Receives the metric ``flobc_flood``.
         scheduler: Runs the timer that ends each minute.
         get_state: Returns the chain's newest state, which has the members and their names.
-        path: The file that lists the floods while there are any. By default, none is written.
+        problems: Receives the floods while they last.
     """
 
     def __init__(
-        self, meter: Meter, scheduler: Scheduler, get_state: Callable[[], ChainState], path: Path | None = None
+        self, meter: Meter, scheduler: Scheduler, get_state: Callable[[], ChainState], problems: ProblemFile
     ) -> None:
         self._meter = meter
         self._scheduler = scheduler
         self._get_state = get_state
-        self._path = path
+        self._problems = problems
 
         self._is_watching = False
         self._first_height = 0  # when this minute began
@@ -190,7 +186,7 @@ class FloodMonitor:
         self._begin_window()
 
     def _publish(self) -> None:
-        """Update the metric ``flobc_flood`` for each topic and cause, and the file that lists the floods."""
+        """Update the metric ``flobc_flood`` for each topic and cause, and the service's problems."""
         self._meter.clear("flobc_flood")
         for topic in get_args(TopicName):
             for cause in get_args(Cause):
@@ -198,11 +194,4 @@ class FloodMonitor:
                 sender = "" if flood is None else flood.sender
                 self._meter.set("flobc_flood", flood is not None, topic=topic, cause=cause, sender=sender)
 
-        if self._path is None:
-            return
-        with suppress(OSError):  # other parts report a full disk
-            if self._floods:
-                lines = [f"{flood.sentence}\n".encode() for flood in self._floods.values()]
-                write_atomically(self._path, lines, fsync=False)
-            else:
-                self._path.unlink(missing_ok=True)
+        self._problems.report("floods", [flood.sentence for flood in self._floods.values()])

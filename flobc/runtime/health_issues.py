@@ -1,27 +1,19 @@
-"""Report why nodes do not take part in the chain: in the log, in a metric and in a file."""
+"""Report why nodes do not take part in the chain: in the log, in a metric and among the service's problems."""
 
-import contextlib
 import logging
-from pathlib import Path
 
 from flobc.ports.telemetry import Meter
+from flobc.runtime.problems import Problem, ProblemFile
 
 logger = logging.getLogger(__name__)
-
-ISSUES_FILE_NAME = "health-issues"
-"""Name of a file in a service's data directory. It lists the nodes that do not take part in the chain, with causes."""
-BACKDOORS_FILE_NAME = "backdoors"
-"""Name of a file in a validator's data directory. It lists the backdoors that its triggers find in the newest model."""
-COMMON_EXAMPLES_WARNING_FILE = "common-examples-unused"
-"""Name of a file in a validator's data directory. It says why the validator does not use the common examples."""
 
 
 class HealthIssues:
     """Records why nodes of this process do not take part in the chain. The methods run on the loop."""
 
-    def __init__(self, meter: Meter, path: Path | None = None) -> None:
+    def __init__(self, meter: Meter, problems: ProblemFile | None = None) -> None:
         self._meter = meter
-        self._path = path
+        self._problems = problems or ProblemFile()
         self._causes: dict[str, str] = {}
         self._publish()
 
@@ -51,19 +43,7 @@ class HealthIssues:
 
     def _publish(self) -> None:
         self._meter.set("flobc_nodes_hindered", len(self._causes))
-        if self._path is None:
-            return
-
-        with contextlib.suppress(OSError):  # other parts report a full disk
-            if self._causes:
-                self._path.write_text("".join(f"{node}: {cause}\n" for node, cause in self._causes.items()))
-            else:
-                self._path.unlink(missing_ok=True)
-
-
-def read_health_issues(directory: Path, name: str = ISSUES_FILE_NAME) -> list[str]:
-    """Return the lines of a service's file ``name``: by default, the nodes that take no part, with causes."""
-    try:
-        return (directory / name).read_text().splitlines()
-    except OSError:
-        return []
+        problems = [
+            Problem("not-taking-part", " ".join(cause.splitlines()), node) for node, cause in self._causes.items()
+        ]
+        self._problems.replace("not-taking-part", problems)

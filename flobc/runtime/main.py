@@ -23,7 +23,7 @@ from flobc.extras import explaining_missing_extras
 from flobc.host.process_memory import RELEASE_S, keep_freed_memory, release_freed_memory, skip_last_collection
 from flobc.learning.user_code.plugins import allow_rules
 from flobc.ports.telemetry import NO_TRACES, Tracer
-from flobc.runtime import connection_monitor
+from flobc.runtime.connection_monitor import list_certificate_files
 from flobc.runtime.credentials import ACCESS_FIELDS
 from flobc.runtime.event_loop import WATCH_MS, EventLoop
 from flobc.runtime.run_file import record_start, record_stop
@@ -119,24 +119,27 @@ def _open_loop(
     """Yield a loop that serves its metrics, and that a signal or the death of any thread stops."""
     signals = _catch_signals()  # first, so that a signal during the following steps is not fatal
     metrics = Metrics()
-    connections = _build_connection_monitor(metrics, settings)
+    directory = settings.data if isinstance(settings, ServiceSettings) else None
+    certificates = list_certificate_files(settings)
     has_ended = threading.Event()
 
     try:
         with logging_output(), explaining_missing_extras(), tracing as tracer:
-            loop = EventLoop(prepare_worker, workers, metrics=metrics, tracer=tracer, connections=connections)
+            loop = EventLoop(
+                prepare_worker, workers, metrics=metrics, tracer=tracer, directory=directory, certificates=certificates
+            )
             threading.excepthook = partial(_end_after_thread, loop)
-            _start_daemon("flobc-signals", partial(_stop_after_signal, signals, loop, settings))
+            _start_daemon("flobc-signals", partial(_stop_after_signal, signals, loop, directory))
             _start_daemon("flobc-drain", partial(_limit_drain, program, loop, has_ended))
 
             logger.info("%s starts on %s", program, describe_machine())
             metrics.set("flobc_build_info", 1, version=__version__, role=program.removeprefix("flobc-"))
             if settings.metrics:
-                _serve_metrics(metrics, settings)
+                _serve_metrics(metrics, settings.metrics, directory)
 
             # The first report is made here, because with an expired certificate the loop may never run.
-            connections.report()
-            loop.scheduler.call_later(WATCH_MS, lambda: loop.repeat(connections.report))
+            loop.connections.report()
+            loop.scheduler.call_later(WATCH_MS, lambda: loop.repeat(loop.connections.report))
             release_ms = round(1000 * RELEASE_S)
             loop.scheduler.call_later(release_ms, lambda: loop.repeat(release_freed_memory, release_ms))
 
@@ -160,18 +163,11 @@ def get_exit_code(error: FlobcError) -> int:
     return EXIT_USAGE if isinstance(error, UsageError) else EXIT_STOPPED
 
 
-def _serve_metrics(metrics: Metrics, settings: ProgramSettings) -> None:
-    phase_file = settings.data / PHASE_FILE if isinstance(settings, ServiceSettings) else None
-    address = metrics.serve(settings.metrics, phase_file)
-    if isinstance(settings, ServiceSettings):
-        metrics.set("flobc_restarts", record_start(settings.data, address))
+def _serve_metrics(metrics: Metrics, listen: str, directory: Path | None) -> None:
+    address = metrics.serve(listen, None if directory is None else directory / PHASE_FILE)
+    if directory is not None:
+        metrics.set("flobc_restarts", record_start(directory, address))
     logger.info("serving metrics on %s", address)
-
-
-def _build_connection_monitor(metrics: Metrics, settings: ProgramSettings) -> connection_monitor.ConnectionMonitor:
-    files = connection_monitor.list_certificate_files(settings)
-    path = settings.data / connection_monitor.FILE_NAME if isinstance(settings, ServiceSettings) else None
-    return connection_monitor.ConnectionMonitor(metrics, files, path)
 
 
 _signalled = threading.Event()
@@ -189,11 +185,11 @@ def _catch_signals() -> queue.SimpleQueue[int]:
     return signals
 
 
-def _stop_after_signal(signals: queue.SimpleQueue[int], loop: EventLoop, settings: ProgramSettings) -> None:
+def _stop_after_signal(signals: queue.SimpleQueue[int], loop: EventLoop, directory: Path | None) -> None:
     signals.get()
     _signalled.set()
-    if isinstance(settings, ServiceSettings):
-        record_stop(settings.data)
+    if directory is not None:
+        record_stop(directory)
     loop.stop()
 
 

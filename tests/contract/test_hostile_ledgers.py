@@ -26,7 +26,8 @@ from flobc.ops.doctor.target import fetch_study
 from flobc.ports.telemetry import Meter, PeerFault, PeerReports
 from flobc.protocol.blocks import Block
 from flobc.protocol.messages import compute_update_id
-from flobc.runtime.connection_monitor import FILE_NAME, ConnectionMonitor
+from flobc.runtime.connection_monitor import ConnectionMonitor
+from flobc.runtime.problems import ProblemFile
 from tests.support.payloads import build_payload
 from tests.support.ports import Proxy
 from tests.support.scraping import add_up, scrape
@@ -366,7 +367,7 @@ def test_a_ledger_that_was_left_is_named_in_log_metric_and_doctor(
 ) -> None:
     liar = ledgers.serve(Blocks(5, drop_seals))
     with closing(Metrics()) as metrics:
-        monitor = ConnectionMonitor(metrics, {}, tmp_path / "nodes" / "trainer-0" / FILE_NAME)
+        monitor = ConnectionMonitor(metrics, {}, ProblemFile(tmp_path / "nodes" / "trainer-0"))
         with closing(LedgerClient((liar, ledgers.serve()), None, PATIENT, monitor)) as client:
             read_certified_state(CHAIN.genesis, client)
         assert f"The server at {liar} gave a wrong answer" in caplog.text

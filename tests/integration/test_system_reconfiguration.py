@@ -18,7 +18,7 @@ from flobc.errors import UsageError
 from flobc.ops.k8s_jobs import reconfiguration as jobs
 from flobc.ops.k8s_jobs.connection import open_namespace
 from flobc.protocol.blocks import Block
-from flobc.runtime.health_issues import read_health_issues
+from flobc.runtime.problems import read_problems
 from tests.support.browser import open_browser, open_page
 from tests.support.chart_scripts import build_job_values, serve_api, store
 from tests.support.system import OPTIONS, VALIDATORS, WholeSystem, whole_system
@@ -118,12 +118,16 @@ def test_operators_change_rules_and_remove_a_trainer(system: WholeSystem, tmp_pa
     after = read_blocks(system)[height:]
     assert not any(item.trainer.hex() == trainer for block in after for item in block.body.decisions)
     assert len(after[-1].header.optimizer.moments) in (0, 2)
-    system.wait_until("the trainer's report", lambda: bool(read_health_issues(root / "nodes" / "trainer-1")))
+    system.wait_until(
+        "the trainer's report", lambda: bool(read_problems(root / "nodes" / "trainer-1", "not-taking-part"))
+    )
 
     back = ["--add-trainer", trainer, "--aggregator", "weighted_mean", "--server-optimizer", "momentum"]
     ask(capsys, "ops", "reconfigure", "propose", root, *back, "--out", tmp_path / "back")
     ask(capsys, "ops", "reconfigure", "approve", tmp_path / "back", "--dir", root, "--yes", "--wait")
-    system.wait_until("the trainer's return", lambda: not read_health_issues(root / "nodes" / "trainer-1"))
+    system.wait_until(
+        "the trainer's return", lambda: not read_problems(root / "nodes" / "trainer-1", "not-taking-part")
+    )
     system.check()
 
 

@@ -16,7 +16,7 @@ from flobc.chain.readers import open_chain
 from flobc.learning.task_api.calls import closing_task
 from flobc.learning.task_api.model_spec import build_step_coding
 from flobc.numerics.codecs.chunking import decode_update
-from flobc.runtime.health_issues import read_health_issues
+from flobc.runtime.problems import read_problems
 from tests.support.system import whole_system
 from tests.support.warm_python import warm_python
 
@@ -89,11 +89,15 @@ def test_scripts_with_two_ranks_train_one_chain_and_return_after_a_rank_is_kille
             Path("held").touch()
             ranks[1][1].kill()
             folder = system.root / "nodes" / "trainer-1"
-            system.wait_until("the cause", lambda: "a rank was killed by SIGKILL" in str(read_health_issues(folder)))
+            system.wait_until(
+                "the cause", lambda: "a rank was killed by SIGKILL" in str(read_problems(folder, "not-taking-part"))
+            )
             system.wait_until("a block of the two others", lambda: count_updates(system) == 2)
             with system.paused("trainer-0", "trainer-2"):  # or hundreds of rounds would pass during the start
                 Path("held").unlink()
-                system.wait_until("the new start", lambda: "SIGKILL" not in str(read_health_issues(folder)))
+                system.wait_until(
+                    "the new start", lambda: "SIGKILL" not in str(read_problems(folder, "not-taking-part"))
+                )
             system.wait_until("a block of all three", lambda: count_updates(system) == 3)
             Path("paused").touch()
             assert system.check().complete

@@ -11,17 +11,9 @@ from flobc.chain.local_system_directory import list_processes
 from flobc.errors import UsageError
 from flobc.ops.doctor.findings import CheckResult
 from flobc.protocol.versions import PROTOCOL_VERSION
-from flobc.runtime import connection_monitor, flood_monitor, log_mismatch
-from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, COMMON_EXAMPLES_WARNING_FILE, read_health_issues
+from flobc.runtime.problems import Problem, read_problems
 from flobc.version import __version__
 
-WARNING_FILES = (
-    connection_monitor.FILE_NAME,
-    flood_monitor.FILE_NAME,
-    log_mismatch.FILE_NAME,
-    COMMON_EXAMPLES_WARNING_FILE,
-)
-"""The files in a service's data directory whose lines are warnings."""
 _LOG_TAIL_BYTES = 4_096
 
 
@@ -101,19 +93,11 @@ def read_exit_reason(log: Path) -> str:
 def check_health_issues(root: Path) -> Iterator[CheckResult]:
     """Yield what the nodes of a local system have reported: why they take no part, backdoors, and warnings."""
     for directory in sorted((root / "nodes").glob("*")):
-        yield from map(describe_health_issue, read_health_issues(directory))
-        for line in read_health_issues(directory, BACKDOORS_FILE_NAME):
-            yield describe_backdoor(directory.name, line)
-        for file in WARNING_FILES:
-            yield from (CheckResult("warning", directory.name, line) for line in read_health_issues(directory, file))
+        yield from (describe_problem(directory.name, problem) for problem in read_problems(directory))
 
 
-def describe_health_issue(line: str) -> CheckResult:
-    """Return the finding for a line of a service's file of health issues."""
-    node, _, cause = line.partition(": ")
-    return CheckResult("problem", node, f"does not take part: {cause}")
-
-
-def describe_backdoor(validator: str, line: str) -> CheckResult:
-    """Return the finding for a line of a validator's file of backdoors."""
-    return CheckResult("problem", validator, line)
+def describe_problem(service: str, problem: Problem) -> CheckResult:
+    """Return the finding for a problem of the service with this name."""
+    if problem.kind == "not-taking-part":
+        return CheckResult("problem", problem.node, f"does not take part: {problem.sentence}")
+    return CheckResult("problem" if problem.kind == "backdoors" else "warning", service, problem.sentence)

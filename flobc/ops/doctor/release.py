@@ -19,10 +19,10 @@ from flobc.chain.annotations import Annotations
 from flobc.errors import FlobcError, UsageError
 from flobc.ops.doctor.attendance import ATTENDANCE
 from flobc.ops.doctor.findings import CheckResult, Level
-from flobc.ops.doctor.local_system import WARNING_FILES, check_coverage, describe_backdoor, describe_health_issue
+from flobc.ops.doctor.local_system import check_coverage, describe_problem
 from flobc.ops.doctor.training import CONVERGENCE, HEALTH, build_convergence_result
 from flobc.ops.release_data import find_release_coverage
-from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, ISSUES_FILE_NAME
+from flobc.runtime import problems
 from flobc.runtime.resting import RESTING_FILE
 from flobc.text.formatting import show_count
 
@@ -176,18 +176,15 @@ def _check_node(release: Release, pod: Pod) -> list[CheckResult]:
     """Return what the service in a pod has reported in its data directory."""
     try:
         # grep puts the name of its file before each line, and says nothing about a missing file.
-        files = " ".join([ISSUES_FILE_NAME, BACKDOORS_FILE_NAME, RESTING_FILE, *WARNING_FILES])
-        command = ["sh", "-c", f'cd "$FLOBC_DATA" && grep -s "" {files}']
-        lines = release.run(pod, command, _FILE_S).stdout.splitlines()
+        command = ["sh", "-c", f'cd "$FLOBC_DATA" && grep -s "" {problems.FILE_NAME} {RESTING_FILE}']
+        lines = release.run(pod, command, _FILE_S).stdout.split("\n")
     except FlobcError as error:
         return [CheckResult("warning", "reports of nodes", f"not read: {error}")]
-    return [_describe_line(pod, line) for line in lines]
 
-
-def _describe_line(pod: Pod, prefixed_line: str) -> CheckResult:
-    file, _, line = prefixed_line.partition(":")
-    if file == RESTING_FILE:
-        return CheckResult("ok", _PROGRESS, f"the chain rests at block {line}; a change of ratio or rules wakes it")
-    if file in WARNING_FILES:
-        return CheckResult("warning", pod.name, line)
-    return describe_health_issue(line) if file == ISSUES_FILE_NAME else describe_backdoor(pod.name, line)
+    contents = {file: content for file, _, content in (line.partition(":") for line in lines)}  # each has one line
+    reported = problems.decode_problems(contents.get(problems.FILE_NAME, ""))
+    findings = [describe_problem(pod.name, problem) for problem in reported]
+    if height := contents.get(RESTING_FILE):
+        message = f"the chain rests at block {height}; a change of ratio or rules wakes it"
+        findings.append(CheckResult("ok", _PROGRESS, message))
+    return findings

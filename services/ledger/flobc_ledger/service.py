@@ -26,7 +26,7 @@ from flobc.analysis.health import PulseMeter
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
 from flobc.chain.archive import BUCKET, open_object_store
 from flobc.chain.model_history import ModelHistory
-from flobc.errors import FlobcError, LogLostError
+from flobc.errors import FlobcError
 from flobc.node.chain_followers import LiveFollower
 from flobc.node.log_monitor import LogMonitor
 from flobc.node.topic_threads import TopicReader, compute_log_pause_s
@@ -39,7 +39,6 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import Step
 from flobc.protocol.encoding import encode
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
-from flobc.runtime import flood_monitor
 from flobc.runtime.chain_metrics import (
     SHOWN_DIGITS,
     ChainMetrics,
@@ -49,7 +48,8 @@ from flobc.runtime.chain_metrics import (
 )
 from flobc.runtime.disk_usage import DiskUsageMonitor, measure_disk, measure_redis
 from flobc.runtime.event_loop import EventLoop, open_log
-from flobc.runtime.health_issues import ISSUES_FILE_NAME, HealthIssues
+from flobc.runtime.flood_monitor import FloodMonitor
+from flobc.runtime.health_issues import HealthIssues
 from flobc.runtime.log_mismatch import MismatchReport
 from flobc.runtime.log_start_position import StartPosition
 from flobc.runtime.settings import LedgerSettings, find_validator_addresses
@@ -120,7 +120,7 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
             return  # the loop was stopped while the service waited for Kafka
         cleanup.callback(log.close, STOP_S)
 
-        issues = HealthIssues(loop.metrics, settings.data / ISSUES_FILE_NAME)
+        issues = HealthIssues(loop.metrics, loop.problems)
         archiver = None
         if archive is not None:
             source = _build_archive_source(chain, stores, models, settings)
@@ -146,12 +146,10 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
             annotations=chain.annotations,
             notices=notices,
             pulse=pulse,
-            floods_path=settings.data / flood_monitor.FILE_NAME,
             on_step_locked=partial(models.prefetch_step, on_progress=server.relay_step),
             on_recorded=server.notify,
             on_caught_up=partial(_report_ready, server, archiver, loop),
             on_log_issue=partial(issues.update, f"ledger {address}"),
-            on_log_mismatch=MismatchReport(settings.data, loop).restart,
         )
         # The loop waits for its workers before ``cleanup`` runs. Closing the client early releases a worker that is
         # waiting for a validator.
@@ -259,14 +257,12 @@ class LedgerService:
         annotations: Names and sites for messages.
         notices: Receives the notices about trainers after each block.
         pulse: Receives the state at the end of the log.
-        floods_path: The file that describes floods of the log. By default, none is written.
         on_step_locked: Called with a live round's height and the digest of its step when a quorum has computed it
             (ROUND-14). So the step can travel while the seals do. A single ready is not enough, because its sender
             could then steer the ledger to itself and keep it waiting.
         on_recorded: Called with the height of each block when it is stored.
         on_caught_up: Called once, when all records that the log had at the start have been read.
         on_log_issue: Called with the reason why the log gives no next block, and with None when it has given one.
-        on_log_mismatch: Called if a second reading of the log differs. By default, the loop fails with this error.
     """
 
     def __init__(
@@ -281,12 +277,10 @@ class LedgerService:
         annotations: Annotations = NO_ANNOTATIONS,
         notices: CurrentNotices | None = None,
         pulse: PulseMeter | None = None,
-        floods_path: Path | None = None,
         on_step_locked: Callable[[int, bytes], None] = lambda _height, _step: None,
         on_recorded: Callable[[int], None] = lambda _: None,
         on_caught_up: Callable[[], None] = lambda: None,
         on_log_issue: Callable[[str | None], None] = lambda _: None,
-        on_log_mismatch: Callable[[LogLostError], None] | None = None,
     ) -> None:
         self._log = log
         self._log_id = log.topic_id
@@ -325,9 +319,7 @@ class LedgerService:
             on_closed=self._on_closed,
         )
 
-        self._floods = flood_monitor.FloodMonitor(
-            loop.metrics, loop.scheduler, lambda: self._follower.state, floods_path
-        )
+        self._floods = FloodMonitor(loop.metrics, loop.scheduler, lambda: self._follower.state, loop.problems)
         self._follower.subscribe(on_refused=lambda step: self._floods.note("log", step.record, step.broken))
 
         self._reader = TopicReader(
@@ -338,7 +330,7 @@ class LedgerService:
             self._follower,
             loop.scheduler,
             self._reader.read_again,
-            on_mismatch=on_log_mismatch or loop.fail,
+            on_mismatch=MismatchReport(loop).restart,
             on_issue=on_log_issue,
         )
 

@@ -50,9 +50,9 @@ from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.launcher import HOST, Launch, become, fork_services, stop_processes
 from flobc.ops.local.redis import start_redis
 from flobc.ports.sites import METRICS_ROLES, PORTS, TRAINER_THREADS
-from flobc.runtime import connection_monitor, flood_monitor
-from flobc.runtime.health_issues import COMMON_EXAMPLES_WARNING_FILE, read_health_issues
+from flobc.runtime.connection_monitor import describe_throttling
 from flobc.runtime.main import EXIT_STOPPED
+from flobc.runtime.problems import read_problems
 from flobc.runtime.service_logs import set_up_logging
 from flobc.runtime.settings import (
     ExplorerSettings,
@@ -348,16 +348,16 @@ class Supervisor:
         if self._has_result:
             return ()
 
-        problems = [line for role in self._roles for line in read_health_issues(self._work / role)] + self._notices
+        reported = [problem for role in self._roles for problem in read_problems(self._work / role)]
+        problems = [f"{each.node}: {each.sentence}" for each in reported if each.kind == "not-taking-part"]
+        problems += self._notices
 
         # The validator and the ledger both read the log, so they report the same flood.
-        floods = (read_health_issues(self._work / role, flood_monitor.FILE_NAME) for role in self._roles)
-        problems += dict.fromkeys(line for lines in floods for line in lines)
+        problems += dict.fromkeys(each.sentence for each in reported if each.kind == "floods")
 
         # Of the nodes' connection warnings, only throttling is passed on. The site reports expiring certificates.
-        warnings = [read_health_issues(self._work / role, connection_monitor.FILE_NAME) for role in self._roles]
-        if any(connection_monitor.describe_throttling() in lines for lines in warnings):
-            problems.append(connection_monitor.describe_throttling("the study's nodes"))
+        if any(each.sentence == describe_throttling() for each in reported):
+            problems.append(describe_throttling("the study's nodes"))
 
         if self._is_stalled():
             problems.append(f"There has been no new block for more than {self._stall_timeout_s:.0f} s.")
@@ -367,8 +367,8 @@ class Supervisor:
 
     def _list_warnings(self) -> tuple[str, ...]:
         """Return the sentence of a validator that scores without the study's common examples."""
-        lines = read_health_issues(self._work / "validator", COMMON_EXAMPLES_WARNING_FILE)
-        return tuple(f"This site's validator {line}"[:MAX_SENTENCE] for line in lines)
+        problems = read_problems(self._work / "validator", "common-examples-unused")
+        return tuple(f"This site's validator {problem.sentence}"[:MAX_SENTENCE] for problem in problems)
 
     def _read_last_message(self, role: str) -> str:
         """Return the last warning or error in a node's log."""

@@ -21,6 +21,7 @@ from flobc.cli.main import EXIT_STOPPED, EXIT_USAGE, main, program
 from flobc.ops.generated_secrets import generate_certificate, write_private_folder
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import decode_genesis
+from flobc.runtime.problems import Problem, ProblemFile
 from tests.support.certificates import build_authority, build_tls
 from tests.support.kube_api import NAMESPACE, RELEASE, KubeApi, serving_api
 from tests.support.served_chain import ServedChain
@@ -300,7 +301,8 @@ def test_the_doctor_checks_servers_and_nodes_from_their_pods(
     for index in range(2):
         api.add_pod("trainer", index)
         Path(f"lab-trainer-{index}").mkdir()
-    Path("lab-trainer-1/health-issues").write_text("trainer 0a1b: its invitation is used up\n")
+    issue = Problem("not-taking-part", "its invitation is used up", "trainer 0a1b")
+    ProblemFile(Path("lab-trainer-1")).replace(issue.kind, [issue])
     Path("lab-trainer-0/resting").write_text("3\n")  # a validator's file, but all pods are read alike
     Path("genesis").write_bytes(encode(stores.genesis))
     ledger = "{}:{}".format(*api.ports["lab-ledger-0", 7000])

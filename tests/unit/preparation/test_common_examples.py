@@ -30,7 +30,7 @@ from flobc.preparation.data_shards import build_shards, find_common_examples
 from flobc.preparation.resolve import resolve
 from flobc.protocol.genesis import validate_genesis
 from flobc.research.simulation.scenario import Scenario
-from flobc.runtime.health_issues import COMMON_EXAMPLES_WARNING_FILE
+from flobc.runtime.problems import ProblemFile
 from tests.support.dialogue import build_genesis
 
 SKEWED: dict[str, Any] = {"task": "synthetic", "validator_partition": "label:2", "trainers": 3, "rounds": 1}
@@ -185,7 +185,7 @@ def test_a_new_genesis_has_its_file_and_status_and_doctor_name_a_validator_witho
     assert decode_common_examples((root / FILE_NAME).read_bytes()).digest == load_genesis(root).common_examples
     assert "tolerates 1 lying validator of 4" in read_status()["liar_tolerance"]
 
-    (root / "nodes" / "validator-2" / COMMON_EXAMPLES_WARNING_FILE).write_text("scores without them\n")
+    ProblemFile(root / "nodes" / "validator-2").report("common-examples-unused", ["scores without them"])
     status = read_status()
     assert status["common_examples_unused_by"] == ["validator-2"]
     assert "no lying validator; that needs the use of the common examples by validator-2" in status["liar_tolerance"]

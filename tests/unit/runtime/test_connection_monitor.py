@@ -9,13 +9,13 @@ from flobc.adapters.prometheus import Metrics
 from flobc.ops.doctor.certificates import check_expiry
 from flobc.ops.doctor.local_system import check_health_issues
 from flobc.runtime.connection_monitor import (
-    FILE_NAME,
     WARNING_S,
     ConnectionMonitor,
     list_certificate_files,
     read_expiries,
 )
 from flobc.runtime.credentials import GrpcAccess
+from flobc.runtime.problems import ProblemFile
 from tests.support.certificates import build_authority, build_tls
 
 DAY_S = 86_400
@@ -25,7 +25,7 @@ def test_a_certificate_is_reported_until_it_is_renewed(tmp_path: Path, caplog: p
     tls = build_tls(build_authority(tmp_path / "tls"), "node", days=3)
     files = list_certificate_files(GrpcAccess(grpc_ca=tls.ca, grpc_certificate=tls.certificate, grpc_key=tls.key))
     metrics = Metrics()
-    monitor = ConnectionMonitor(metrics, files, tmp_path / "nodes" / "ledger-0" / FILE_NAME)
+    monitor = ConnectionMonitor(metrics, files, ProblemFile(tmp_path / "nodes" / "ledger-0"))
 
     def read_days_left() -> int:
         labels = {"setting": "FLOBC_GRPC_CERTIFICATE"}

@@ -13,13 +13,13 @@ from flobc.protocol.genesis import ModelSpec, TensorSpec
 from flobc.protocol.messages import Ballot, UpdateChunk, VoteBatch, encode_record, sign
 from flobc.runtime.flood_monitor import (
     DISHONEST_LIMIT_BYTES,
-    FILE_NAME,
     HONEST_LIMIT_BYTES,
     MEMBER_BYTES,
     WINDOW_MS,
     FloodMonitor,
     compute_write_quota,
 )
+from flobc.runtime.problems import ProblemFile
 from tests.support.dialogue import Chain, build_genesis, digest, identity
 from tests.support.hand_scheduler import HandScheduler
 from tests.support.scraping import scrape
@@ -37,9 +37,8 @@ class Scene:
         self.scheduler = HandScheduler()
         self._root = root
 
-        path = root / "nodes" / "validator-3" / FILE_NAME
-        path.parent.mkdir(parents=True)
-        self.monitor = FloodMonitor(self.metrics, self.scheduler, lambda: self.chain.state, path)
+        problems = ProblemFile(root / "nodes" / "validator-3")
+        self.monitor = FloodMonitor(self.metrics, self.scheduler, lambda: self.chain.state, problems)
 
     def build_batch(self, key: bytes) -> VoteBatch:
         return VoteBatch(self.chain.state.chain, key, None, (), (Ballot(digest("list"), (), bytes(RECORD_BYTES)),))

@@ -30,8 +30,9 @@ from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.messages import UpdateHeader, decode_record
 from flobc.protocol.roles.duty_types import EvaluateBase
 from flobc.runtime.event_loop import Topics
-from flobc.runtime.health_issues import ISSUES_FILE_NAME, HealthIssues
+from flobc.runtime.health_issues import HealthIssues
 from flobc.runtime.participation_monitor import ParticipationMonitor, compute_quiet_span
+from flobc.runtime.problems import ProblemFile
 from flobc.runtime.settings import ValidatorSettings
 from flobc_validator.scoring_processes import ScoringProcesses
 from flobc_validator.worker_jobs import explain
@@ -62,7 +63,7 @@ def chain() -> Chain:
 def watch(
     chain: Chain, trainer: int, path: Path | None = None
 ) -> tuple[ParticipationMonitor, HealthIssues, HandScheduler]:
-    health_issues, scheduler = HealthIssues(SILENCE, path), HandScheduler()
+    health_issues, scheduler = HealthIssues(SILENCE, ProblemFile(path)), HandScheduler()
     key = chain.trainers[trainer].public_key
     actual = ParticipationMonitor(f"trainer-{trainer}", key, health_issues, scheduler, lambda: "row 3 has nan")  # type: ignore[arg-type]
     actual._first_height = 0
@@ -72,8 +73,7 @@ def watch(
 def test_a_cause_is_reported_once_and_until_the_trainer_takes_part_again(
     chain: Chain, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    path = tmp_path / "nodes" / "trainer-0" / ISSUES_FILE_NAME
-    path.parent.mkdir(parents=True)
+    path = tmp_path / "nodes" / "trainer-0"
     participation, health_issues, scheduler = watch(chain, 0, path)
     for _ in range(3):
         participation.on_useless_training()
@@ -92,8 +92,7 @@ def test_a_cause_is_reported_once_and_until_the_trainer_takes_part_again(
 
 def test_a_spent_privacy_budget_stays_reported(chain: Chain, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """PRIV-17"""
-    path = tmp_path / "nodes" / "trainer-0" / ISSUES_FILE_NAME
-    path.parent.mkdir(parents=True)
+    path = tmp_path / "nodes" / "trainer-0"
     participation, health_issues, _ = watch(chain, 0, path)
     for _ in range(2):
         participation.on_spent_budget()

@@ -1,6 +1,5 @@
 """CHAIN-55: services that have missed a record notice it, say so, and continue after a new start."""
 
-import os
 import urllib.request
 from collections.abc import Iterable
 from contextlib import closing
@@ -15,9 +14,9 @@ from flobc.ports.topics import Entry
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.messages import VoteBatch, get_record_type
-from flobc.runtime import log_mismatch
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.log_mismatch import MismatchReport
+from flobc.runtime.problems import Problem
 from tests.support.services import ServiceSimulation
 from tests.support.waiting import wait_until
 
@@ -100,18 +99,19 @@ def read_gauge(loop: EventLoop) -> str:
 def test_the_next_start_reports_a_mismatch_for_a_day(tmp_path: Path) -> None:
     directory = tmp_path / "nodes" / "validator-0"
     directory.mkdir(parents=True)
-    loop = EventLoop(workers=1)
-    MismatchReport(directory, loop).restart(LogLostError("Kafka now has other records."))
+    loop = EventLoop(workers=1, directory=directory)
+    MismatchReport(loop).restart(LogLostError("Kafka now has other records."))
     assert isinstance(loop.failure, LogLostError)
 
-    MismatchReport(directory, loop)
+    loop = EventLoop(workers=1, directory=directory)
+    MismatchReport(loop)
     (finding,) = check_health_issues(tmp_path)
     assert (finding.level, finding.check) == ("warning", "validator-0")
     assert finding.message.startswith("Kafka now has other records. It has started again")
     assert read_gauge(loop) == "1.0"
 
-    os.utime(directory / log_mismatch.FILE_NAME, (0, 0))
-    loop = EventLoop(workers=1)
-    MismatchReport(directory, loop)
+    loop.problems.replace("log-mismatch", [Problem("log-mismatch", finding.message, reported_s=0)])
+    loop = EventLoop(workers=1, directory=directory)
+    MismatchReport(loop)
     assert not list(check_health_issues(tmp_path))
     assert read_gauge(loop) == "0.0"
