@@ -51,6 +51,12 @@ class Cluster:
         """Return a new client of the core API. The library changes a client when it opens a websocket with it."""
         return client.CoreV1Api(client.ApiClient(self.core.api_client.configuration))
 
+    def list_pods(self, namespace: str, selector: str, rights: str = LOAD_RIGHTS) -> list[Any]:
+        """Return the pods with the labels in ``selector``. It fails like ``translating_errors``."""
+        with translating_errors(f"list the pods of {namespace}", rights):
+            pods = self.core.list_namespaced_pod(namespace, label_selector=selector, _request_timeout=TIMEOUT_S)
+        return list(pods.items)
+
 
 def connect(kubeconfig: str | None = None, context: str | None = None) -> Cluster:
     """Return the cluster that ``kubectl`` would use, or the one in which this process runs.
@@ -248,12 +254,8 @@ class PodForward:
 
         If the forward has an ``index``, only the pod at that position is considered.
         """
-        with translating_errors(f"list the pods of {self._namespace}", self._rights):
-            pods = self._cluster.core.list_namespaced_pod(
-                self._namespace,
-                label_selector=f"{INSTANCE}={self._release},{COMPONENT}={self._role}",
-                _request_timeout=TIMEOUT_S,
-            ).items
+        selector = f"{INSTANCE}={self._release},{COMPONENT}={self._role}"
+        pods = self._cluster.list_pods(self._namespace, selector, self._rights)
         if self._index is not None:  # the first ordinal need not be 0
             pods.sort(key=lambda pod: (len(pod.metadata.name), pod.metadata.name))
             pods = pods[self._index : self._index + 1]

@@ -307,11 +307,7 @@ class PodMeter:
 
     def _list_pods(self) -> tuple[dict[str, str], set[str]]:
         """Return the role of each pod of the release, by the pod's name, and the nodes on which these pods run."""
-        with translating_errors(f"list the pods of {self._namespace}"):
-            pods = self._cluster.core.list_namespaced_pod(
-                self._namespace, label_selector=f"{INSTANCE}={self._release}", _request_timeout=TIMEOUT_S
-            ).items
-
+        pods = self._cluster.list_pods(self._namespace, f"{INSTANCE}={self._release}")
         scheduled_pods = [pod for pod in pods if pod.spec.node_name]
         roles = {pod.metadata.name: pod.metadata.labels.get(COMPONENT, "other") for pod in scheduled_pods}
         nodes = {pod.spec.node_name for pod in scheduled_pods}

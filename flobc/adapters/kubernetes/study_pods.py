@@ -10,11 +10,12 @@ import math
 import re
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Any
 
-from kubernetes.client.exceptions import ApiException
+from kubernetes.client.exceptions import NotFoundException
 
 from flobc.adapters.kubernetes.client import COMPONENT, INSTANCE, SITE_RIGHTS, TIMEOUT_S, Cluster, translating_errors
 from flobc.adapters.kubernetes.pod_problems import describe_problem
@@ -82,6 +83,7 @@ class PodRunner:
         proxy: Proxy,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
+        self._cluster = cluster
         self._core = cluster.core
         self._site = site
         self._template = template
@@ -139,12 +141,8 @@ class PodRunner:
             return
 
         pod = self._get_pod_name(name)
-        with translating_errors(f"delete the pod {pod}", SITE_RIGHTS):
-            try:
-                self._core.delete_namespaced_pod(pod, self._site.namespace, _request_timeout=TIMEOUT_S)
-            except ApiException as error:
-                if error.status != 404:
-                    raise
+        with translating_errors(f"delete the pod {pod}", SITE_RIGHTS), suppress(NotFoundException):
+            self._core.delete_namespaced_pod(pod, self._site.namespace, _request_timeout=TIMEOUT_S)
         self._stopping.add(name)
 
     def list_refusals(self) -> Sequence[str]:
@@ -159,10 +157,7 @@ class PodRunner:
         """
         # Select by these two labels only. An upgrade may change the other labels while the earlier pods still run.
         selector = ",".join(f"{key}={self._template['metadata']['labels'][key]}" for key in (INSTANCE, COMPONENT))
-        with translating_errors(f"list the pods of {self._site.namespace}", SITE_RIGHTS):
-            pods = self._core.list_namespaced_pod(
-                self._site.namespace, label_selector=selector, _request_timeout=TIMEOUT_S
-            ).items
+        pods = self._cluster.list_pods(self._site.namespace, selector, SITE_RIGHTS)
 
         now_s = self._clock()
         pod_by_study = {pod.metadata.labels[STUDY]: pod for pod in pods if STUDY in pod.metadata.labels}
@@ -193,16 +188,10 @@ class PodRunner:
         return last_seen if last_seen is not None and last_seen[0] == pod.status.phase else (pod.status.phase, now_s)
 
     def _has_claim(self, name: str) -> bool:
-        with translating_errors(f"read the PersistentVolumeClaim {name}", SITE_RIGHTS):
-            try:
-                self._core.read_namespaced_persistent_volume_claim(
-                    name, self._site.namespace, _request_timeout=TIMEOUT_S
-                )
-            except ApiException as error:
-                if error.status != 404:
-                    raise
-                return False
-        return True
+        with translating_errors(f"read the PersistentVolumeClaim {name}", SITE_RIGHTS), suppress(NotFoundException):
+            self._core.read_namespaced_persistent_volume_claim(name, self._site.namespace, _request_timeout=TIMEOUT_S)
+            return True
+        return False
 
     def _get_pod_name(self, study: str) -> str:
         return f"{self._template['metadata']['name']}-{study}"
