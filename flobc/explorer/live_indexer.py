@@ -110,7 +110,6 @@ class Indexer:
         self._pending_blocks: list[IndexedBlock] = []
         self._is_index_confirmed = index.height == 0
 
-        self._sites = sites
         self._watch = NoticeWatch(reader.genesis.params, sites=sites)
         self.findings = Findings()
 

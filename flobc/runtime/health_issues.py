@@ -37,10 +37,6 @@ class HealthIssues:
         else:
             self.report(node, cause)
 
-    def is_reported(self, node: str) -> bool:
-        """Return whether a cause is reported for a node."""
-        return node in self._causes
-
     def _publish(self) -> None:
         self._meter.set("flobc_nodes_hindered", len(self._causes))
         problems = [

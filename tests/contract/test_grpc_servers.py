@@ -6,6 +6,7 @@ import threading
 import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -25,7 +26,9 @@ from flobc.adapters.grpc.stubs import BlobsStub, LedgerStub
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.model_replay import verify_update
 from flobc.errors import DataError, TransientError, UsageError
+from flobc.protocol.blocks import UpdateProof
 from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.encoding import decode
 from flobc.protocol.messages import compute_update_id
 from tests.support.certificates import build_authority, build_tls
 from tests.support.dialogue import digest
@@ -228,30 +231,21 @@ def test_pages_join_up(ledger: str, ledger_stub: LedgerStub, stores: ServedChain
 
 
 def test_a_stranger_can_check_a_proof(ledger: str, stores: ServedChain) -> None:
-    client = LedgerClient([ledger])
-    assert client.get_genesis() == stores.genesis
-    for block in stores.chain.blocks:
-        for decision in block.body.decisions:
-            proof = client.get_proof(block.height, decision.update)
-            assert proof is not None
-            assert proof.decision == decision
-            assert verify_update(stores.genesis, proof.header, proof.certificate, proof.decision, proof.inclusion)
-    assert client.get_proof(1, stores.chain.blocks[1].body.decisions[0].update) is None
-    client.close()
+    with closing(LedgerClient([ledger])) as client:
+        assert client.get_genesis() == stores.genesis
 
+    with grpc.insecure_channel(ledger) as channel:
+        get_proof = LedgerStub(channel).GetProof
+        for block in stores.chain.blocks:
+            for decision in block.body.decisions:
+                answer = get_proof(ledger_pb2.GetProofRequest(height=block.height, update=decision.update))
+                proof = decode(UpdateProof, answer.proof)
+                assert proof.decision == decision
+                assert verify_update(stores.genesis, proof.header, proof.certificate, proof.decision, proof.inclusion)
 
-def test_a_proof_of_something_else_is_never_accepted(stores: ServedChain) -> None:
-    block = stores.chain.blocks[0]
-    first = block.body.decisions[0]
-    changed = replace(block, body=replace(block.body, decisions=(replace(first, score=7), *block.body.decisions[1:])))
-    liar = Flaky(stores.blocks)
-    liar.get = lambda height: changed  # type: ignore[method-assign]
-    server = LedgerServer(stores.genesis, liar, stores.states, stores.models)
-    client = LedgerClient([server.start("127.0.0.1:0")], timeouts=PATIENCE)
-    with pytest.raises(DataError, match="proves something else"):
-        client.get_proof(1, first.update)
-    client.close()
-    server.stop(0)
+        with pytest.raises(grpc.RpcError) as refused:
+            get_proof(ledger_pb2.GetProofRequest(height=1, update=stores.chain.blocks[1].body.decisions[0].update))
+        assert refused.value.code() is grpc.StatusCode.NOT_FOUND
 
 
 def test_health_checks_report_the_serving_status(stores: ServedChain) -> None:

@@ -28,12 +28,10 @@ from flobc.ports.ledger_client import MAX_KEYS, MAX_PAGE, MAX_STUDY_BYTES, Follo
 from flobc.ports.pulse import Pulse
 from flobc.ports.telemetry import NO_PEER_REPORTS, PeerReports
 from flobc.protocol.best_model import BestModel, choose_best
-from flobc.protocol.blocks import EMPTY_BODY, Block, CertifiedHeader, Header, UpdateProof, compute_header_digest
+from flobc.protocol.blocks import EMPTY_BODY, Block, CertifiedHeader, Header, compute_header_digest
 from flobc.protocol.consensus.state import compute_state_digest
 from flobc.protocol.consensus.state_proofs import StateProof, read_state_proof
-from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis, decode_genesis, get_chain_id
-from flobc.protocol.merkle import verify_inclusion
 from flobc.protocol.roles.light_client import LightClient, require_certified
 from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
 from flobc.protocol.versions import has_other_version
@@ -241,25 +239,6 @@ class LedgerClient:
         """Return the step with this digest and size, already checked, or None."""
         return download_step(self._servers, digest, size_bytes, ledger_pb2.GetStepRequest, on_piece)
 
-    def get_proof(self, height: int, update: bytes) -> UpdateProof | None:
-        """Return a block's decision on an update, with its proof. Return None if the block does not decide the update.
-
-        The client has already checked that the decision belongs to the block's header. The caller must check that a
-        certificate confirms this header.
-        """
-        if not 1 <= height <= MAX_HEIGHT or len(update) != DIGEST_BYTES:
-            return None
-        request = ledger_pb2.GetProofRequest(height=height, update=update)
-
-        def attempt(calls: ServerCalls) -> UpdateProof:
-            proof = decode_answer(UpdateProof, calls.GetProof(request, timeout=self._call_s).proof)
-            if proof.header.height != height or proof.decision.update != update or not _is_included(proof):
-                raise DataError("it proves something else")
-            self._check(calls, proof)
-            return proof
-
-        return ask(self._servers, "the proof of update", update.hex()[:12], attempt)
-
     def get_genesis(self) -> Genesis | None:
         """Return the servers' genesis. The caller must check that its digest is the expected chain id.
 
@@ -348,10 +327,10 @@ class LedgerClient:
         """Close all connections; a running ``follow`` ends."""
         self._servers.close()
 
-    def _check(self, calls: ServerCalls, item: Block | UpdateProof) -> None:
+    def _check(self, calls: ServerCalls, block: Block) -> None:
         """Raise VerificationError if there is a choice of ledgers, and this one's header is not certified."""
         if self._light_clients:
-            self._light_clients[calls.address].require_certified(item.header, item.certificate)
+            self._light_clients[calls.address].require_certified(block.header, block.certificate)
 
     def _fetch_head(self, calls: ServerCalls) -> Block | None:
         """Return one ledger's newest block with an empty body, or None if the ledger has only the genesis."""
@@ -454,10 +433,3 @@ def _require_state(followed: FollowedBlock, keys: Sequence[bytes]) -> None:
         read_state_proof(decode_answer(StateProof, followed.state), header, keys)
     elif compute_state_digest(followed.state) != header.state:
         raise DataError("its state has another digest")
-
-
-def _is_included(proof: UpdateProof) -> bool:
-    header = proof.header
-    inclusion = proof.inclusion
-    leaf = encode(proof.decision)
-    return verify_inclusion(leaf, inclusion.index, header.num_decisions, inclusion.path, header.decisions_root)

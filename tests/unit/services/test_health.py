@@ -60,21 +60,27 @@ def chain() -> Chain:
     return chain
 
 
+def is_reported(problems: ProblemFile, node: str) -> bool:
+    return any(problem.node == node for problem in problems.get("not-taking-part"))
+
+
 def watch(
     chain: Chain, trainer: int, path: Path | None = None
-) -> tuple[ParticipationMonitor, HealthIssues, HandScheduler]:
-    health_issues, scheduler = HealthIssues(SILENCE, ProblemFile(path)), HandScheduler()
+) -> tuple[ParticipationMonitor, ProblemFile, HandScheduler]:
+    problems, scheduler = ProblemFile(path), HandScheduler()
     key = chain.trainers[trainer].public_key
-    actual = ParticipationMonitor(f"trainer-{trainer}", key, health_issues, scheduler, lambda: "row 3 has nan")  # type: ignore[arg-type]
+    actual = ParticipationMonitor(
+        f"trainer-{trainer}", key, HealthIssues(SILENCE, problems), scheduler, lambda: "row 3 has nan"
+    )  # type: ignore[arg-type]
     actual._first_height = 0
-    return actual, health_issues, scheduler
+    return actual, problems, scheduler
 
 
 def test_a_cause_is_reported_once_and_until_the_trainer_takes_part_again(
     chain: Chain, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     path = tmp_path / "nodes" / "trainer-0"
-    participation, health_issues, scheduler = watch(chain, 0, path)
+    participation, problems, scheduler = watch(chain, 0, path)
     for _ in range(3):
         participation.on_useless_training()
         scheduler.advance(1)
@@ -86,19 +92,19 @@ def test_a_cause_is_reported_once_and_until_the_trainer_takes_part_again(
     participation.on_trained()
     participation.on_published(chain.state.height)
     participation.on_block(chain.state)
-    assert not health_issues.is_reported("trainer-0")
+    assert not is_reported(problems, "trainer-0")
     assert list(check_health_issues(tmp_path)) == []
 
 
 def test_a_spent_privacy_budget_stays_reported(chain: Chain, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """PRIV-17"""
     path = tmp_path / "nodes" / "trainer-0"
-    participation, health_issues, _ = watch(chain, 0, path)
+    participation, problems, _ = watch(chain, 0, path)
     for _ in range(2):
         participation.on_spent_budget()
         participation.on_block(chain.state)  # which still has its last updates
     assert caplog.text.count("its privacy budget is spent") == 1
-    assert health_issues.is_reported("trainer-0")
+    assert is_reported(problems, "trainer-0")
     (finding,) = check_health_issues(tmp_path)
     assert "FLOBC_DP_EPSILON" in finding.message
 
@@ -114,7 +120,7 @@ def test_a_spent_privacy_budget_stays_reported(chain: Chain, tmp_path: Path, cap
 def test_a_trainer_of_which_nothing_is_accepted_says_what_it_knows(
     chain: Chain, caplog: pytest.LogCaptureFixture, published: str, cause: str
 ) -> None:
-    participation, health_issues, scheduler = watch(chain, ABSENT)
+    participation, problems, scheduler = watch(chain, ABSENT)
     participation._height = chain.state.height
     if published != "nothing":
         participation.on_published(chain.state.height - (published == "too late"))
@@ -123,11 +129,11 @@ def test_a_trainer_of_which_nothing_is_accepted_says_what_it_knows(
         scheduler.advance(1)
 
     assert caplog.text.count(cause) == 1
-    assert health_issues.is_reported(f"trainer-{ABSENT}")
+    assert is_reported(problems, f"trainer-{ABSENT}")
 
-    present, health_issues, _ = watch(chain, 0)
+    present, problems, _ = watch(chain, 0)
     present.on_block(chain.state)
-    assert not health_issues.is_reported("trainer-0")
+    assert not is_reported(problems, "trainer-0")
 
 
 @pytest.mark.slow
@@ -247,9 +253,9 @@ def test_a_trainer_whose_update_is_rejected_takes_part(chain: Chain) -> None:
     rejected.votes(rejected.update(ABSENT), *[-900_000] * chain.state.quorum)
     rejected.play_round(*range(ABSENT))
 
-    participation, health_issues, _ = watch(chain, ABSENT)
+    participation, problems, _ = watch(chain, ABSENT)
     participation.on_block(rejected.state)
-    assert not health_issues.is_reported(f"trainer-{ABSENT}")
+    assert not is_reported(problems, f"trainer-{ABSENT}")
     assert [result.level for result in ask_doctor(rejected) if result.check == "active trainers"] == ["ok"]
 
 
