@@ -152,11 +152,7 @@ class DetachedProcess:
 
     def read_last_lines(self) -> str:
         """Return the last lines of the process's output, as one line."""
-        try:
-            tail = self.log.read_bytes()[-_LAST_LINES_BYTES:].decode(errors="replace")
-        except OSError:
-            return "(nothing)"
-        return " | ".join(tail.splitlines()[-6:])
+        return " | ".join(read_log_tail(self.log, _LAST_LINES_BYTES)[-6:]) or "(nothing)"
 
     def _signal(self, number: signal.Signals, timeout_s: float) -> bool:
         """Send a signal, and return whether the process ends within ``timeout_s``."""
@@ -194,6 +190,16 @@ class LocalServer(DetachedProcess):
         if number is signal.SIGKILL and self.container is not None:
             ask("docker", "kill", self.container)
         return super()._signal(number, timeout_s)
+
+
+def read_log_tail(log: Path, size_bytes: int) -> list[str]:
+    """Return the lines in the last bytes of a log, of which the first may be incomplete; none if it is unreadable."""
+    try:
+        with log.open("rb") as file:
+            file.seek(max(0, log.stat().st_size - size_bytes))
+            return file.read().decode(errors="replace").splitlines()
+    except OSError:
+        return []
 
 
 def ask(*command: str, timeout_s: float = _ASK_S) -> str:

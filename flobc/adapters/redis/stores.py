@@ -12,7 +12,7 @@ Keys of blocks, after the chain's prefix::
 """
 
 import dataclasses
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from hashlib import sha256
@@ -386,10 +386,7 @@ class RedisModelIndex:
 
     def list_entries(self) -> list[ModelEntry]:
         """Return all entries that can be decoded, in ascending order of height."""
-        entries = []
-        for data in self._client.call("HVALS", self._key):
-            with suppress(RemoteProtocolError):  # like a missing entry, a damaged one only causes a new snapshot
-                entries.append(decode(ModelEntry, data))
+        entries = self._decode_all(ModelEntry, self._key)  # a damaged entry only causes a new snapshot
         return sorted((entry for entry in entries if entry.vectors), key=lambda entry: entry.height)
 
     def drop(self, below: int) -> None:
@@ -403,10 +400,7 @@ class RedisModelIndex:
 
     def get_best(self) -> BestModel | None:
         """Return which model is best, or None if nothing can be decoded."""
-        candidates = []
-        for data in self._client.call("HVALS", self._best_key):
-            with suppress(RemoteProtocolError):  # the comparison then begins again
-                candidates.append(decode(BestModel, data))
+        candidates = self._decode_all(BestModel, self._best_key)  # without any, the comparison begins again
         return max(candidates, key=lambda best: best.height, default=None)
 
     def put_former_best(self, height: int, model: bytes) -> None:
@@ -422,6 +416,11 @@ class RedisModelIndex:
         """Return the bytes of the highest entry that says which model is best, or None."""
         heights = self._client.call("HKEYS", self._best_key)
         return self._client.call("HGET", self._best_key, max(heights, key=int)) if heights else None
+
+    def _decode_all[T](self, kind: type[T], key: str) -> Iterator[T]:
+        for data in self._client.call("HVALS", key):
+            with suppress(RemoteProtocolError):
+                yield decode(kind, data)
 
     def _drop(self, key: str, below: int) -> None:
         old_heights = [height for height in self._client.call("HKEYS", key) if int(height) < below]

@@ -127,8 +127,8 @@ class ExportReader(ChainReader):
         height = max(map(_parse_block_height, self._names), default=0)
         super().__init__(self.name, genesis, height)
 
-        self.checkpoint = self._read_checkpoint(CHECKPOINT)
-        self.end = self._read_checkpoint(END)
+        self.checkpoint = self._decode(Checkpoint, CHECKPOINT, "checkpoint")
+        self.end = self._decode(Checkpoint, END, "checkpoint")
         self.lost = self._read_lost(manifest.get("lost"))
         self.has_log = LOG in self._names or manifest.get("has_log") is not False
         self.secrets = self._read_secrets()
@@ -200,12 +200,12 @@ class ExportReader(ChainReader):
                 raise ValueError(f"expected secrets of {SECRET_BYTES} bytes")
             return secrets
 
-    def _read_checkpoint(self, entry: str) -> Checkpoint | None:
+    def _decode[T](self, kind: type[T], entry: str, what: str) -> T | None:
         data = self._read(entry)
         try:
-            return None if data is None else decode_stored(Checkpoint, data, self.genesis.version)
+            return None if data is None else decode_stored(kind, data, self.genesis.version)
         except RemoteProtocolError as error:
-            raise DataError(f"The checkpoint in {self.name} is damaged ({error}); export the chain again.") from error
+            raise DataError(f"The {what} in {self.name} is damaged ({error}); export the chain again.") from error
 
     def _label(self, entry: str) -> str:
         return f"{self.name}: {entry}"
@@ -259,11 +259,7 @@ class ExportReader(ChainReader):
         Raises:
             DataError: Their entry is damaged.
         """
-        data = self._read(BEST)
-        try:
-            return None if data is None else decode_stored(BestModel, data, self.genesis.version)
-        except RemoteProtocolError as error:
-            raise DataError(f"The best model in {self.name} is damaged ({error}); export the chain again.") from error
+        return self._decode(BestModel, BEST, "best model")
 
     def tests(self) -> dict[int, dict[str, float]]:
         """Return the test results by height."""

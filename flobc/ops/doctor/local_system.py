@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 
+from flobc.adapters.detached_processes import read_log_tail
 from flobc.adapters.filesystem.key_files import is_private, load_key_file
 from flobc.analysis.data_coverage import DataCoverage
 from flobc.chain.local_system_directory import list_processes
@@ -77,12 +78,7 @@ def check_coverage(coverage: DataCoverage | None, advice: str) -> Iterator[Check
 
 def read_exit_reason(log: Path) -> str:
     """Return the error with which a service ended, or an empty string when its log does not end with an error."""
-    try:
-        with log.open("rb") as file:
-            file.seek(max(0, log.stat().st_size - _LOG_TAIL_BYTES))
-            lines = file.read().decode(errors="replace").splitlines()
-    except OSError:
-        return ""
+    lines = read_log_tail(log, _LOG_TAIL_BYTES)
     if not lines:
         return ""
 

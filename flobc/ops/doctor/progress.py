@@ -65,10 +65,7 @@ def check_progress(
 
 def _read_seals(client: LightClient, records: Sequence[tuple[float, bytes]]) -> Iterator[tuple[float, Seal]]:
     """Yield the time and the seal of each record that is a seal of a validator in force at the seal's height."""
-    # Each configuration comes into force at one of these heights.
-    first_heights = [1, *(reconfiguration.header.height + 1 for reconfiguration in client.reconfigurations)]
-    all_validators = {key for height in first_heights for key in client.get_configuration(height).validators}
-
+    all_validators = client.list_validators()
     for time_s, value in records:
         seal = read_signed(value, Seal, client.head.chain, all_validators)
         if seal is not None and seal.validator in client.get_configuration(seal.height).validators:
