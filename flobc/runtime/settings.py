@@ -389,7 +389,7 @@ def load_settings[S: BaseSettings](kind: type[S], file: Path | None = None) -> S
         UsageError: If a variable is wrong, or variables contradict each other. The message names them.
     """
     if file is not None:
-        kinds = (*SETTINGS_BY_ROLE.values(), kind)
+        kinds: tuple[type[BaseSettings], ...] = (*SETTINGS_BY_ROLE.values(), kind)
         validate_settings_file(file, {name_variable(each, field) for each in kinds for field in each.model_fields})
 
     return read_settings(kind, _env_file=file)
