@@ -156,7 +156,13 @@ def build_site(explorer: Explorer, host: str, password: str | None) -> Site:
     """Return the ASGI application of an explorer, as for ``wrap``. The caller starts and closes the explorer."""
     pages = Pages(explorer)
     training = TrainingPages(explorer)
-    live = _LiveHandlers(explorer)
+    limiter = ConnectionLimiter()
+
+    async def events(request: Request) -> Response:
+        address = "" if request.client is None else request.client.host
+        if not limiter.take(address):
+            raise HTTPException(503, "Too many viewers have live updates; reload the page instead.")
+        return EventStream(explorer.hub.stream(), limiter, address)
 
     @contextlib.asynccontextmanager
     async def lifespan(_: Starlette) -> AsyncIterator[None]:
@@ -187,7 +193,7 @@ def build_site(explorer: Explorer, host: str, password: str | None) -> Site:
         Route("/summary", pages.summary),
         Route("/verify", pages.verification),
         Route("/verify", pages.verify_again, methods=["POST"]),
-        Route("/events", live.chain),
+        Route("/events", events),
         Route("/healthz", pages.alive),
         Route("/readyz", pages.ready),
         Mount("/static", StaticFiles(directory=HERE / "static")),
@@ -269,21 +275,3 @@ def describe_error(error: Exception) -> tuple[int, str]:
     if isinstance(error, VerificationError):
         return 502, f"The source serves invalid data: {error}"
     return 502, str(error)
-
-
-class _LiveHandlers:
-    """Request handlers for a limited number of live streams."""
-
-    def __init__(self, explorer: Explorer) -> None:
-        self._explorer = explorer
-        self._limiter = ConnectionLimiter()
-
-    async def chain(self, request: Request) -> Response:
-        return self._start_stream(request, self._explorer.hub.stream())
-
-    def _start_stream(self, request: Request, stream: AsyncIterator[bytes]) -> Response:
-        """Start a stream, or answer with status 503 if the limit is reached."""
-        address = "" if request.client is None else request.client.host
-        if not self._limiter.take(address):
-            raise HTTPException(503, "Too many viewers have live updates; reload the page instead.")
-        return EventStream(stream, self._limiter, address)

@@ -11,7 +11,6 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, JSONResponse, RedirectResponse, Response
 
-from flobc.analysis.absences import compute_attendance
 from flobc.analysis.contribution import find_obstacle
 from flobc.analysis.contribution_statement import (
     choose_extremes,
@@ -305,8 +304,6 @@ class Pages:
 
     def _describe_standings(self, rows: Sequence[Row]) -> dict[str, Any]:
         """Return the template values with the standing of each trainer in ``rows``, and the absent trainers."""
-        core = self._explorer.follower.core
-        absences = () if core is None else compute_attendance(self._explorer.configuration.params, core).absences
         small_share_trainers = self._explorer.find_small_shares()
         is_training = self._explorer.is_training()
 
@@ -319,7 +316,7 @@ class Pages:
             )
             for row in rows
         }
-        return {"standings": standings, "absences": {absence.trainer: absence for absence in absences}}
+        return {"standings": standings, "absences": self._explorer.find_absences()}
 
     async def trainer(self, request: Request) -> Response:
         """One trainer: trust and weight over time, and its updates."""

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from markupsafe import Markup
 
-from flobc.analysis.absences import compute_attendance
+from flobc.analysis.absences import Absence, compute_attendance
 from flobc.analysis.advice import Advice, list_advice
 from flobc.analysis.convergence import ChainCommands, describe_convergence
 from flobc.analysis.delivered_model import choose_height
@@ -323,6 +323,12 @@ class Explorer:
         notices = [notice for notice in self.follower.findings.notices if any(key in parties for key in notice.parties)]
         return list_advice(notices, self.annotations)
 
+    def find_absences(self) -> dict[bytes, Absence]:
+        """Return the absences by trainer; none if the source has given no state."""
+        core = self.follower.core
+        absences = () if core is None else compute_attendance(self.configuration.params, core).absences
+        return {absence.trainer: absence for absence in absences}
+
     def find_small_shares(self) -> set[bytes]:
         """Return the trainers whose last updates got far less weight than their size would give."""
         notices = (
@@ -420,8 +426,7 @@ class Explorer:
             return []
 
         core = self.follower.core
-        attendance = () if core is None else compute_attendance(self.configuration.params, core).absences
-        absences = {absence.trainer: absence for absence in attendance}
+        absences = self.find_absences()
         small_share_trainers = self.find_small_shares()
 
         standings = []
