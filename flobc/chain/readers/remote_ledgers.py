@@ -421,14 +421,18 @@ class RemoteReader(LedgerReader):
     def get_log_id(self) -> bytes:
         """Return the id of the log's topic."""
         if self._log_id is None:
-            with self._open_log() as topic:
-                self._log_id = topic.topic_id
+            topic = self._open_log()
+            self._log_id = topic.topic_id
+            topic.close(0)
         return self._log_id
 
     def get_log_start(self) -> int:
         """Return the offset of the oldest record in Kafka."""
-        with self._open_log() as topic:
+        topic = self._open_log()
+        try:
             return topic.starts().get(0, 0)
+        finally:
+            topic.close(0)
 
     def records(self) -> Iterator[bytes]:
         """Yield the log's records up to its current end."""
