@@ -25,6 +25,7 @@ from flwr.supercore.run import Run
 
 import flobc
 from flobc.learning.frameworks.pytorch.determinism import own_randomness
+from flobc.learning.learners.port import DataPlan
 from flobc.learning.task_api.task import DataSource
 from flobc.learning.tasks import get_task
 from flobc.node.seeds import derive_seed
@@ -115,7 +116,7 @@ def main() -> None:
     given = parse_options()
     task: Any = get_task(f"flower:{given.app} {given.run_config}".strip())
     names = [tensor.name for tensor in task.model_info().tensors]
-    test = task.load_partitions(DataSource(), given.clients).test
+    test = task.open(DataPlan(DataSource(), given.clients)).test
 
     rounds = get_fused_config_from_dir(given.app, parse_config_args([given.run_config]))["num-server-rounds"]
     options: dict[str, Any] = {"trainers": given.clients, "validators": given.validators}
@@ -126,8 +127,8 @@ def main() -> None:
     for seed in range(given.seeds):
         models = train_with_flower(given.app, given.clients, given.run_config, seed)
         first, last = (task.pack(dict(zip(names, arrays, strict=True))) for arrays in models)
-        accuracies["first"].append(task.evaluate(first, test).accuracy)
-        accuracies["flower"].append(task.evaluate(last, test).accuracy)
+        accuracies["first"].append(test.evaluate(first).accuracy)
+        accuracies["flower"].append(test.evaluate(last).accuracy)
 
         with tempfile.TemporaryDirectory() as folder:
             result = flobc.run(

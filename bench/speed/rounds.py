@@ -20,7 +20,7 @@ from flobc import RunSettings, api
 from flobc.chain.round_observers import Observer, RoundReport
 from flobc.host.process_memory import keep_freed_memory
 from flobc.learning.task_api import model_digest
-from flobc.node import chain_followers, learning_engine, local_update, schedulers, trainer, validator
+from flobc.node import chain_followers, learning_engine, local_update, schedulers, trainer, validator, validator_jobs
 from flobc.numerics.aggregation import weighted_mean
 from flobc.numerics.codecs.chunking import EncodedSource
 
@@ -30,11 +30,11 @@ PARAMETERS = 1_200_000
 WARM_UP = 8
 
 STAGES: TimedFunctions = (
-    ("train (trivially)", learning_engine.LearningEngine, "train_updates"),
+    ("train (trivially)", local_update.TrainingEngine, "train_updates"),
     ("encode updates, compute candidates", local_update, "make_update"),
     ("hash updates", local_update, "chunk_digest"),
     ("sign updates", trainer.TrainerNode, "_sign"),
-    ("evaluate candidates (trivially)", learning_engine.LearningEngine, "evaluate_vectors"),
+    ("evaluate candidates (trivially)", validator_jobs.LocalScorer, "_judge"),
     ("validators' duties and signatures", validator.ValidatorNode, "step"),
     ("log and state machine", chain_followers.SharedLog, "publish"),
     ("decode updates", EncodedSource, "read"),

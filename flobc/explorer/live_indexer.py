@@ -17,10 +17,7 @@ from flobc.chain.node_names import read_names
 from flobc.chain.readers import ChainReader, SeenBlock
 from flobc.errors import DataError, FlobcError, VerificationError
 from flobc.explorer.sqlite_index import Index, IndexedBlock
-from flobc.protocol.blocks import (
-    Block,
-    compute_header_digest,
-)
+from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.state import CoreState
 from flobc.protocol.roles.light_client import LightClient, require_body, require_certified
 
@@ -110,7 +107,6 @@ class Indexer:
         self._pending_blocks: list[IndexedBlock] = []
         self._is_index_confirmed = index.height == 0
 
-        self._sites = sites
         self._watch = NoticeWatch(reader.genesis.params, sites=sites)
         self.findings = Findings()
 

@@ -27,6 +27,7 @@ from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
 from flobc.protocol.messages import Treatment
 from flobc.research.attacks.byzantine_validators import VALIDATOR_ATTACKS
 from tests.support.embedded import Simulation, build_settings
+from tests.support.learners import bind
 from tests.support.programs import describe_missing
 from tests.support.simulations import simulate_text
 
@@ -130,7 +131,7 @@ def test_a_large_shard_gives_a_sample_for_the_reference() -> None:
     shard = flobc.Examples(np.zeros((600, 1), np.float32), np.arange(600))
     for seed in (1, 2):
         trained = joint_score_measurement.train_briefly(
-            Noting(), np.ones(3, np.float32), shard, task.default_settings, seed
+            bind(Noting(), shard), np.ones(3, np.float32), task.default_settings, seed
         )
         assert trained.tolist() == [2, 2, 2]
     assert [len(set(labels)) for labels in seen] == [512, 512]

@@ -11,7 +11,8 @@ import pytest
 from flobc import Evaluation, Examples, ModelInfo, Splits, TensorInfo, TrainResult, TrainSettings, run
 from flobc.chain.round_observers import Observer
 from flobc.errors import UsageError
-from flobc.learning.learners.task_adapter import as_workload
+from flobc.learning.frameworks.script.workload import ScriptWorkload
+from flobc.learning.learners.task_adapter import TaskWorkload, as_workload
 from flobc.node.local_update import UpdateCoding, make_update
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import resolve
@@ -148,22 +149,8 @@ def test_a_task_that_divides_its_data_has_no_budget():
     assert task.trainings == {160: 3}
 
 
-class Script(Partitioned):
-    def assign_node(self, role, index, launcher): ...
-
-    def assign_all_nodes(self): ...
-
-    def count_training(self): ...
-
-    def list_stopped(self):
-        return []
-
-    def stop_processes(self): ...
-
-    def has_finished(self, *_):
-        return False
-
-    def finish(self, vector): ...
+class ScriptLike(TaskWorkload):
+    shorten_reference = ScriptWorkload.shorten_reference
 
 
 @pytest.mark.parametrize(
@@ -179,8 +166,8 @@ class Script(Partitioned):
 )
 def test_a_validators_script_takes_fewer_steps_also_with_a_small_model(given, steps):
     """JOINT-3."""
-    task = Script(adam(steps=20), frozen=1, has_own_loop=True)
-    train(task, **given)
+    task = Partitioned(adam(steps=20), frozen=1, has_own_loop=True)
+    train(ScriptLike(task), **given)
     assert task.trainings == {8 * steps: 3}
 
 

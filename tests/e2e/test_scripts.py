@@ -21,7 +21,7 @@ from flobc.chain.early_end import has_ended_early
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
-from flobc.learning.learners.task_adapter import as_workload
+from flobc.learning.learners.port import DataPlan, OwnNode
 from flobc.learning.task_api.model_constants import LOOP_LENGTH, digest_text, has_outputs, list_model_constants
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_spec import build_model_spec
@@ -29,6 +29,7 @@ from flobc.learning.task_api.stopping import StopSignal, stoppable_by
 from flobc.learning.user_code.task_code import validate_same_code
 from flobc.ops.local.free_ports import find_free_port
 from flobc.preparation.genesis_builder import validate_same_model
+from tests.support.learners import train_on
 from tests.support.waiting import wait_until
 from tests.support.warm_python import warm_python
 
@@ -78,9 +79,8 @@ def _launcher(python, tmp_path, monkeypatch):
 def open_task():
     def open_one(name, sites=1):
         stack.enter_context(closing(task := get_task(name)))
-        splits = task.load_partitions(DataSource(), sites)
-        task.assign_all_nodes()
-        return task, splits, task.initial_vector(0)
+        learners = task.open(DataPlan(DataSource(), sites, runs_all_nodes=True))
+        return task, learners, task.initial_vector(0)
 
     with ExitStack() as stack:
         yield open_one
@@ -117,7 +117,7 @@ def test_three_rounds_give_the_weights_of_the_librarys_uninterrupted_training(li
     constants = list_model_constants(result.prepared.genesis.model)
     assert "last_loss" not in constants
     assert has_outputs(constants) == (ranks == 1)
-    assert ("because the script has several ranks" in str(result.prepared.workload.row_task.notes)) == (ranks > 1)
+    assert ("because the script has several ranks" in str(result.prepared.workload.list_notes())) == (ranks > 1)
     assert constants[LOOP_LENGTH] == digest_text({"accelerate": "6", "keras": "24"}.get(library, "12"))
 
     with safe_open("alone.safetensors", "np") as alone:
@@ -132,37 +132,37 @@ def test_three_rounds_give_the_weights_of_the_librarys_uninterrupted_training(li
 
 @pytest.mark.parametrize("library", ["accelerate", "transformers", "lightning", "keras"])
 def test_a_validator_scores_and_trains_the_model_that_it_is_given(library, open_task, caplog):
-    task, splits, first = open_task(f"script:{SCRIPTS}/classifier.py {library}")
-    before = task.evaluate(first, splits.validation)
-    trained = task.train(first, splits.validation, STEPS, 0).vector
+    _, learners, first = open_task(f"script:{SCRIPTS}/classifier.py {library}")
+    before = learners.test.evaluate(first)
+    trained = learners.validators[0].fit(first, STEPS, 0)
 
-    assert task.evaluate(np.zeros_like(first), splits.validation).loss == pytest.approx(np.log(2))
-    assert (task.evaluate(first, splits.validation).loss, before.examples) == (before.loss, 21)
-    assert np.dot(task.train(first, splits.validation, STEPS, 0).vector - first, trained - first) > 0
+    assert learners.test.evaluate(np.zeros_like(first)).loss == pytest.approx(np.log(2))
+    assert (learners.test.evaluate(first).loss, before.examples) == (before.loss, 21)
+    assert np.dot(learners.validators[0].fit(first, STEPS, 0) - first, trained - first) > 0
     assert caplog.text.count("default seed 42") == (library == "transformers")
 
 
 @pytest.mark.parametrize("site", [0, 1], ids=["DDP", "FSDP2"])
 def test_a_validator_with_two_ranks_computes_what_one_process_does(site, python, open_task, monkeypatch):
     name = f"script:{SCRIPTS}/language_model.py {site}"
-    single, splits, vector = open_task(name)
+    single, learners, vector = open_task(name)
     monkeypatch.setenv("FLOBC_LAUNCHER", shlex.join(with_ranks(python)))
-    double, _, _ = open_task(name)
+    double, doubled, _ = open_task(name)
 
     # Only a single process lists its outputs.
     constants = tuple(each for each in single.model_info().constants if not has_outputs(dict([each])))
     assert double.model_info() == replace(single.model_info(), constants=constants) != single.model_info()
     for _ in range(2):
-        losses = [task.evaluate(vector, splits.validation).loss for task in (single, double)]
+        losses = [each.test.evaluate(vector).loss for each in (learners, doubled)]
         assert losses[1] == pytest.approx(losses[0], abs=1e-5)
-        expected, found = (task.train(2 * vector, splits.validation, STEPS, 0).vector for task in (single, double))
+        expected, found = (each.validators[0].fit(2 * vector, STEPS, 0) for each in (learners, doubled))
         assert np.linalg.norm(found - expected) < 1e-3 * np.linalg.norm(expected - 2 * vector)
         vector = expected
 
     spec = build_model_spec(single.model_info(), 1024)
     assert double.encode_model(vector, spec) == single.encode_model(vector, spec)
     for task, folder in ((single, "single"), (double, "double")):
-        task.save_folder(vector, spec, Path(folder))
+        task.exporter.save_folder(vector, spec, Path(folder))
     for name in ("adapter_model.safetensors", "adapter_config.json", "model.safetensors"):
         assert Path("double", name).read_bytes() == Path("single", name).read_bytes()
 
@@ -182,14 +182,14 @@ def test_the_example_learns_despite_an_attacker_and_its_export_verifies():
 
 @pytest.mark.parametrize("library", ["lightning", "keras"])
 def test_the_example_of_a_library_learns(library, open_task, python):
-    task, splits, first = open_task(f"script:{EXAMPLE.parents[1]}/{library}_script.py 0 2")
-    vector = task.train(first, splits.validation, replace(STEPS, steps=40), 0).vector
-    accuracy = task.evaluate(vector, splits.validation).accuracy
+    task, learners, first = open_task(f"script:{EXAMPLE.parents[1]}/{library}_script.py 0 2")
+    vector = learners.validators[0].fit(first, replace(STEPS, steps=40), 0)
+    accuracy = learners.test.evaluate(vector).accuracy
     assert accuracy > 0.7
 
     if library == "keras":
         assert {tensor.kind for tensor in task.model_info().tensors} == {"train", "buffer", "variance"}
-        task.save_folder(vector, build_model_spec(task.model_info(), 1024), Path("model"))
+        task.exporter.save_folder(vector, build_model_spec(task.model_info(), 1024), Path("model"))
         data = (EXAMPLE.parents[1] / "keras_script.py").read_text().partition("model =")[0]
         found = "(keras.saving.load_model('model/model.keras').predict(x_val).argmax(1) == y_val).mean()"
         Path("check.py").write_text(f"{data}assert abs({found} - {accuracy}) < 1e-6")
@@ -219,9 +219,8 @@ def test_epochs_of_other_lengths_are_reported_in_a_run_and_by_a_service(samples,
     name = write(f"options['training'] = torch.utils.data.DataLoader(inputs, 8, sampler={sampler})")
     genesis = run(task=name, rounds=1, steps=2, validators=1).prepared.genesis
     with closing(task := get_task(name)):
-        task.load_partitions(DataSource(), 2)
-        task.assign_node("trainer", 1, os.environ["FLOBC_LAUNCHER"])
-        validate_same_model(as_workload(task), genesis)
+        task.open(DataPlan(DataSource(), 2, node=OwnNode("trainer", 1, os.environ["FLOBC_LAUNCHER"])))
+        validate_same_model(task, genesis)
     assert caplog.text.count("differ in length") == (0 if samples else 2)
 
 
@@ -230,19 +229,19 @@ def test_a_stopped_script_replies_after_its_step_on_all_ranks_and_then_continues
     monkeypatch.setenv("FLOBC_LAUNCHER", shlex.join(with_ranks(python)))
     ranks = 'torch.distributed.init_process_group("gloo"); model = nn.parallel.DistributedDataParallel(model)'
     wait_for_stop = 'while step == 2 and not any(pathlib.Path(os.environ["FLOBC_SCRIPT_FOLDER"]).glob("stop")): pass'
-    task, splits, vector = open_task(write(ranks, f'step == 2 and open("third", "w")\n    {wait_for_stop}'))
+    _, learners, vector = open_task(write(ranks, f'step == 2 and open("third", "w")\n    {wait_for_stop}'))
 
     signal = StopSignal()
     with ThreadPoolExecutor(1) as executor, stoppable_by([signal]):
         executor.submit(lambda: (wait_until(Path("third").exists, "the third step"), signal.set()))
-        assert task.train(vector, splits.train, STEPS, 0).steps == 3
-    assert task.train(vector, splits.train, STEPS, 0).steps == 4
+        assert train_on(learners.trainers[0], vector, STEPS).steps == 3
+    assert train_on(learners.trainers[0], vector, STEPS).steps == 4
 
 
 def test_a_validator_that_has_run_out_of_batches_never_reaches_the_ending_again(open_task):
-    task, splits, first = open_task(write("steps = 5"))
+    _, learners, first = open_task(write("steps = 5"))
     for _ in range(3):
-        task.train(first, splits.validation, STEPS, 0)
+        learners.validators[0].fit(first, STEPS, 0)
     assert len(read_endings()) == 1
 
 
@@ -252,8 +251,8 @@ def test_a_validator_gets_a_direction_from_a_warm_up_that_begins_at_zero():
 
 
 def test_a_reference_does_not_depend_on_earlier_ones(open_task):
-    task, splits, first = open_task(write())
-    once, _, again = (task.train(start, splits.validation, STEPS, 0).vector for start in (first, -first, first))
+    _, learners, first = open_task(write())
+    once, _, again = (learners.validators[0].fit(start, STEPS, 0) for start in (first, -first, first))
     np.testing.assert_array_equal(again, once)
 
 
@@ -317,8 +316,8 @@ def test_a_loop_that_ends_with_the_last_round_ends_with_the_last_model():
 @pytest.mark.parametrize("line", ["", "flobc.federate(model, optimizer, **options)"])
 def test_a_new_optimizer_continues_the_federation(line, open_task):
     each = f"if step == 6: optimizer = torch.optim.SGD(model[2].parameters(), 0.1); {line}"
-    task, splits, first = open_task(write("steps = 12", each))
-    moved = [task.train(first, splits.train, STEPS, 0).vector != first for _ in range(3)]
+    _, learners, first = open_task(write("steps = 12", each))
+    moved = [train_on(learners.trainers[0], first, STEPS).model != first for _ in range(3)]
     assert [(each[0], each[-1]) for each in moved] == [(True, True), (True, True), (False, True)]
 
 
@@ -331,11 +330,11 @@ for stage in range(3):
     model.compile("adam", "mse")
     model.fit(*data, epochs=3, callbacks=[flobc.federate(model, training=2, validation=data)] * (stage < 2))
 """)
-    task, splits, first = open_task("script:train.py")
+    task, learners, first = open_task("script:train.py")
     assert task.model_info().embeddings == ("weights.0.embeddings",)
-    task.train(first, splits.train, STEPS, 0)
+    train_on(learners.trainers[0], first, STEPS)
     with pytest.raises(UsageError, match="for that loop too"):
-        task.train(first, splits.train, STEPS, 0)
+        train_on(learners.trainers[0], first, STEPS)
 
 
 def test_a_site_recovers_from_a_bad_batch_and_one_with_only_bad_batches_is_not_called_late(caplog):
@@ -350,19 +349,19 @@ def test_a_site_recovers_from_a_bad_batch_and_one_with_only_bad_batches_is_not_c
 
 def test_a_script_that_hangs_is_reported_and_starts_again(open_task, monkeypatch, caplog):
     monkeypatch.setattr("flobc.learning.frameworks.script.process._SILENT_S", 0.001)
-    task, splits, first = open_task(write(each="while step == 4 or os.path.exists('held'): time.sleep(0.01)"))
+    task, learners, first = open_task(write(each="while step == 4 or os.path.exists('held'): time.sleep(0.01)"))
     Path("held").touch()
     with ThreadPoolExecutor(1) as pool:
-        training = pool.submit(task.train, first, splits.train, STEPS, 0)
+        training = pool.submit(train_on, learners.trainers[0], first, STEPS)
         try:
-            wait_until(lambda: "training shard 0 has not answered" in " ".join(task.list_stopped()))
+            wait_until(lambda: "training shard 0 has not answered" in " ".join(task.list_problems()))
         finally:
             Path("held").unlink()
-    assert not task.list_stopped()
+    assert not task.list_problems()
 
     monkeypatch.setattr("flobc.learning.frameworks.script.process._HUNG_S", 0)
     monkeypatch.setattr("flobc.learning.frameworks.script.process._HUNG_FACTOR", 0)
-    np.testing.assert_array_equal(task.train(first, splits.train, STEPS, 0).vector, training.result().vector)
+    np.testing.assert_array_equal(train_on(learners.trainers[0], first, STEPS).model, training.result().model)
     assert caplog.text.count("because it hung") == 1
 
 
@@ -489,8 +488,8 @@ size = len(inputs)
 model[1].forward = lambda rows: rows / size
 model.hparams = {"labels": {"kind": {"a": int(index > 0), "b": int(index == 0)}}, "series": list("abcde"[index:])}
 """
-    task, splits, first = open_task(write(before), sites=3)
-    task.evaluate(first, splits.validation)
+    _, learners, first = open_task(write(before), sites=3)
+    learners.test.evaluate(first)
     assert caplog.text.count("compute different outputs, first in 1.") == 1
     assert caplog.text.count("or another order, in hparams.labels.kind, so") == 1
 
@@ -513,14 +512,15 @@ optimizer = torch.optim.SGD(model.parameters())
 options['validation'] = [torch.ones(2, 3 + index, dtype=torch.long)]
 options['evaluate'] = lambda batch: {{'loss': model(batch, labels=batch).loss}}; del options['loss']
 """
-    task, splits, first = open_task(write(before), sites=3)
-    task.evaluate(first, splits.validation[:2])
+    task, learners, first = open_task(write(before), sites=3)
+    for validator in learners.validators[:2]:
+        validator.evaluate(first)
     assert "different outputs" not in caplog.text
-    task.evaluate(first, splits.validation)
+    learners.test.evaluate(first)
     assert ("compute different outputs, first in the model" in caplog.text) == is_compared
 
-    task.save_folder(first, build_model_spec(task.model_info(), 1024), Path("model"))
-    for text in (" ".join(task.notes), Path("model/README.md").read_text()):
+    task.exporter.save_folder(first, build_model_spec(task.model_info(), 1024), Path("model"))
+    for text in (" ".join(task.list_notes()), Path("model/README.md").read_text()):
         assert ("cannot compare the outputs" in text) != is_compared
 
 
@@ -618,10 +618,9 @@ def test_sites_that_disagree_are_refused_in_a_run_and_as_services(before, senten
         run(task=write(before), directory="chain")
     assert main(["ops", "genesis", "--task", write(before), "--dir", "chain"]) == 0
     with closing(task := get_task(write(before))):
-        task.load_partitions(DataSource(), 2)
-        task.assign_node("trainer", 1, os.environ["FLOBC_LAUNCHER"])
+        task.open(DataPlan(DataSource(), 2, node=OwnNode("trainer", 1, os.environ["FLOBC_LAUNCHER"])))
         with pytest.raises(UsageError, match=sentence):
-            validate_same_model(as_workload(task), load_genesis(Path("chain")))
+            validate_same_model(task, load_genesis(Path("chain")))
 
 
 def test_common_values_are_pooled_certified_and_exported_and_a_moving_buffer_may_differ():
@@ -652,9 +651,9 @@ optimizer = torch.optim.SGD(model.parameters())
 words = tokenizers.Tokenizer(tokenizers.models.WordLevel({"?": 0, role: 1}, "?"))
 options["tokenizer"] = transformers.PreTrainedTokenizerFast(tokenizer_object=words, pad_token="?")
 """
-    task, splits, first = open_task(write(before))
+    _, learners, first = open_task(write(before))
     with pytest.raises(UsageError, match=r"file tokenizer\.json of train\.py on training shard 0 differs"):
-        task.train(first, splits.train, STEPS, 0)
+        train_on(learners.trainers[0], first, STEPS)
 
 
 @pytest.mark.gpu
@@ -662,10 +661,10 @@ options["tokenizer"] = transformers.PreTrainedTokenizerFast(tokenizer_object=wor
 def test_two_gpus_give_the_update_of_one_cpu(site, open_task, monkeypatch):
     if pytest.importorskip("torch").cuda.device_count() < 2:
         pytest.skip("needs two GPUs")
-    single, splits, first = open_task(f"script:{SCRIPTS}/language_model.py {site}")
+    _, learners, first = open_task(f"script:{SCRIPTS}/language_model.py {site}")
     monkeypatch.setenv("FLOBC_LAUNCHER", "torchrun --standalone --nproc-per-node 2")
-    double, _, _ = open_task(f"script:{SCRIPTS}/language_model.py {site} --gpu")
-    expected, found = (task.train(first, splits.train, STEPS, 0).vector - first for task in (single, double))
+    _, doubled, _ = open_task(f"script:{SCRIPTS}/language_model.py {site} --gpu")
+    expected, found = (train_on(each.trainers[0], first, STEPS).model - first for each in (learners, doubled))
     assert np.linalg.norm(found - expected) < 0.01 * np.linalg.norm(expected)
 
 
@@ -716,8 +715,8 @@ def test_noise_is_unpredictable_unless_the_script_sets_a_seed(is_seeded, open_ta
     )
     noises = []
     for _ in range(2):
-        task, splits, first = open_task(name)
-        task.train(first, splits.train, STEPS, 0)
+        _, learners, first = open_task(name)
+        train_on(learners.trainers[0], first, STEPS)
         noises.append(np.loadtxt("noise"))
     assert (noises[0] == noises[1]).tolist() == [is_seeded] * 3
 
@@ -736,10 +735,10 @@ data = [numpy.ones((200, 1))] * 2
 federation = flobc.federate(model, training=200, validation=data)
 model.fit(*data, callbacks=[keras.callbacks.LambdaCallback(on_train_batch_end=draw), federation], verbose=0)
 """)
-    task, splits, first = open_task("script:train.py", sites=2)
+    _, learners, first = open_task("script:train.py", sites=2)
     noises = []
     for site in range(2):
-        task.train(first, splits.validation[site : site + 1], STEPS, 0)
+        learners.validators[site].fit(first, STEPS, 0)
         noises.append(np.loadtxt("noise"))
     assert (noises[0] == noises[1]).tolist() == [False, False, False, True]
 
@@ -751,19 +750,18 @@ def test_a_genesis_takes_three_starts_and_a_site_with_other_data_builds_its_firs
     genesis = load_genesis(Path("chain"))
 
     task = get_task(name)
-    task.load_partitions(DataSource(), 2)
-    task.assign_node("validator", 1, os.environ["FLOBC_LAUNCHER"])
+    task.open(DataPlan(DataSource(), 2, node=OwnNode("validator", 1, os.environ["FLOBC_LAUNCHER"])))
     first = task.initial_vector(0)
     assert compute_model_digest(first, genesis.model.chunk_size) == genesis.initial_model
     assert len(np.unique(first)) == len(first)
 
 
 def test_rounding_to_bfloat16_is_no_part_of_an_update(open_task):
-    task, splits, first = open_task(
+    _, learners, first = open_task(
         write("model.bfloat16(); inputs = inputs.bfloat16(); optimizer.param_groups[0]['lr'] = 0")
     )
     start = first + np.float32(1e-4)
-    np.testing.assert_array_equal(task.train(start, splits.train, STEPS, 0).vector, start)
+    np.testing.assert_array_equal(train_on(learners.trainers[0], start, STEPS).model, start)
 
 
 def test_a_script_ends_when_its_node_is_killed():

@@ -17,10 +17,13 @@ import pytest
 import flobc.research.simulation.runner as simulation
 from flobc import run
 from flobc.errors import DataError, FlobcError
+from flobc.learning.learners.port import TrainJob
 from flobc.learning.task_api.task import DataSource, Examples
 from flobc.learning.tasks import get_task
+from flobc.learning.tasks.registry import get_workload
 from flobc.node.validator_jobs import LocalScorer
-from flobc.research.simulation.task_workers import TaskInProcesses
+from flobc.research.simulation.worker_learners import WorkerLearner, Workers
+from tests.support.learners import bind
 from tests.support.settings import make_settings, run_exactly
 from tests.support.simulations import simulate_text
 from tests.support.waiting import wait_until
@@ -35,53 +38,56 @@ attacks: {{trainers: ["sign_flip@0.2", "nan@0.1"]}}
 """
 
 
-def start_workers(count: int) -> TaskInProcesses:
-    return TaskInProcesses(get_task(SPEC), partial(get_task, SPEC), count)
+def start_workers(count: int) -> Workers:
+    return Workers(partial(get_workload, SPEC), count)
 
 
 @pytest.fixture(scope="module")
-def remote_task() -> Iterator[TaskInProcesses]:
-    with closing(start_workers(2)) as task:
-        yield task
+def workers() -> Iterator[Workers]:
+    with closing(start_workers(2)) as started:
+        yield started
 
 
-def test_results_are_the_tasks_own_to_the_last_bit(remote_task: TaskInProcesses) -> None:
+def test_results_are_the_tasks_own_to_the_last_bit(workers: Workers) -> None:
     task = get_task(SPEC)
     train = task.load(DataSource()).train
     start = task.initial_vector(1)
     shards = [train[np.arange(first, first + 30 + first)] for first in (0, 10, 20)]
-    arguments = ([start] * 3, shards, task.default_settings, [1, 2, 3])
+    learners = [bind(task, shard) for shard in shards]
+    jobs = [TrainJob(start, task.default_settings, seed) for seed in (1, 2, 3)]
     with ThreadPoolExecutor(4) as threads:
-        actual = list(threads.map(lambda _: remote_task.train_many(*arguments), range(8)))
-    wanted = task.train_many(*arguments)
+        actual = list(threads.map(lambda _: workers.call(learners[0].workload.train, learners, jobs), range(8)))
+    wanted = task.train_many([start] * 3, shards, task.default_settings, [1, 2, 3])
     for results in actual:
-        assert [item.vector.tobytes() for item in results] == [item.vector.tobytes() for item in wanted]
+        assert [item.model.tobytes() for item in results] == [item.vector.tobytes() for item in wanted]
     vectors = [item.vector for item in wanted]
-    assert remote_task.evaluate_many(vectors, train) == task.evaluate_many(vectors, train)
+    assert WorkerLearner(bind(task, train), workers).judge(vectors) == task.evaluate_many(vectors, train)
 
 
-def test_what_a_task_refuses_is_refused_in_its_own_words(remote_task: TaskInProcesses) -> None:
+def test_what_a_task_refuses_is_refused_in_its_own_words(workers: Workers) -> None:
     task = get_task(SPEC)
+    learner = WorkerLearner(bind(task, task.load(DataSource()).test), workers)
     strange = Examples(np.zeros((4, 8), np.float32), np.array([0, 1, 2, 99]))
     with pytest.raises(DataError, match="99"):
-        remote_task.evaluate_many([task.initial_vector(1)] * 2, strange)
-    remote_task.evaluate_many([task.initial_vector(1)] * 2, task.load(DataSource()).test)
+        learner.with_examples(strange).judge([task.initial_vector(1)] * 2)
+    learner.judge([task.initial_vector(1)] * 2)
 
 
 def test_a_killed_worker_is_reported_in_one_sentence() -> None:
-    with closing(start_workers(1)) as remote_task:
-        test = remote_task.load(DataSource()).test
-        os.kill(remote_task._pool.list_pids()[0], signal.SIGKILL)
+    task = get_task(SPEC)
+    with closing(start_workers(1)) as workers:
+        learner = WorkerLearner(bind(task, task.load(DataSource()).test), workers)
+        os.kill(workers._pool.list_pids()[0], signal.SIGKILL)
         with pytest.raises(FlobcError, match=r"code -9; the machine may have too little memory"):
-            remote_task.evaluate_many([remote_task.initial_vector(1)] * 2, test)
+            learner.judge([task.initial_vector(1)] * 2)
 
 
 def test_no_process_outlives_its_owner() -> None:
-    remote_task = start_workers(2)
-    workers = remote_task._pool.list_pids()
-    assert len(workers) == 2
-    remote_task.close()
-    wait_until(lambda: not any(os.path.exists(f"/proc/{worker}") for worker in workers))
+    workers = start_workers(2)
+    pids = workers._pool.list_pids()
+    assert len(pids) == 2
+    workers.close()
+    wait_until(lambda: not any(os.path.exists(f"/proc/{pid}") for pid in pids))
 
 
 SCRIPT = """
@@ -138,8 +144,8 @@ def test_a_simulation_is_the_same_with_and_without_processes(
     alone = simulate_text(text, task=None, workers=1)
     monkeypatch.setattr(simulation, "MIN_FOR_PROCESSES", 1)
     used: list[int] = []
-    original = TaskInProcesses.train_updates
-    monkeypatch.setattr(TaskInProcesses, "train_updates", lambda self, *rest: used.append(1) or original(self, *rest))
+    original = Workers.train_updates
+    monkeypatch.setattr(Workers, "train_updates", lambda self, *rest: used.append(1) or original(self, *rest))
     together = simulate_text(text, task=None, workers=2)
     assert used
     assert together.state.head_digest.hex() == alone.state.head_digest.hex()

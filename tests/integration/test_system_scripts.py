@@ -13,9 +13,11 @@ import pytest
 from flobc import DataSource, TrainSettings, get_task
 from flobc.chain.certified_models import read_model
 from flobc.chain.readers import open_chain
+from flobc.learning.learners.port import DataPlan
 from flobc.learning.task_api.model_spec import build_step_coding
 from flobc.numerics.codecs.chunking import decode_update
-from flobc.runtime.health_issues import read_health_issues
+from flobc.runtime.problems import read_problems
+from tests.support.learners import train_on
 from tests.support.system import whole_system
 from tests.support.warm_python import warm_python
 
@@ -88,11 +90,15 @@ def test_scripts_with_two_ranks_train_one_chain_and_return_after_a_rank_is_kille
             Path("held").touch()
             ranks[1][1].kill()
             folder = system.root / "nodes" / "trainer-1"
-            system.wait_until("the cause", lambda: "a rank was killed by SIGKILL" in str(read_health_issues(folder)))
+            system.wait_until(
+                "the cause", lambda: "a rank was killed by SIGKILL" in str(read_problems(folder, "not-taking-part"))
+            )
             system.wait_until("a block of the two others", lambda: count_updates(system) == 2)
             with system.paused("trainer-0", "trainer-2"):  # or hundreds of rounds would pass during the start
                 Path("held").unlink()
-                system.wait_until("the new start", lambda: "SIGKILL" not in str(read_health_issues(folder)))
+                system.wait_until(
+                    "the new start", lambda: "SIGKILL" not in str(read_problems(folder, "not-taking-part"))
+                )
             system.wait_until("a block of all three", lambda: count_updates(system) == 3)
             Path("paused").touch()
             assert system.check().complete
@@ -107,17 +113,14 @@ def test_scripts_with_two_ranks_train_one_chain_and_return_after_a_rank_is_kille
         Path("paused").unlink()
         monkeypatch.setenv("FLOBC_LAUNCHER", shlex.join(python))
         with closing(task := get_task(TASK)):
-            shards = task.load_partitions(DataSource(), 3).train
+            trainers = task.open(DataPlan(DataSource(), 3)).trainers
             for model, published in zip(models, payloads, strict=True):
                 updates = [
                     decode_update(each.chunks, coding.layout, coding.codec, coding.chunk_size).update
                     for each in published
                 ]
                 for index in range(3):
-                    alone = (
-                        task.train(model, shards[index : index + 1], TrainSettings(epochs=None, steps=4), 0).vector
-                        - model
-                    )
+                    alone = train_on(trainers[index], model, TrainSettings(epochs=None, steps=4)).model - model
                     error = min(np.linalg.norm(update - alone) for update in updates) / np.linalg.norm(alone)
                     print(f"trainer {index} differs from a single process by {error:.1e} of its update")
                     assert error < 1e-3

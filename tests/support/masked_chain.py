@@ -116,7 +116,8 @@ class MaskedChain(Chain):
         def train(training: Any, finish: Any, done: Any) -> None:
             # Multiples of 2^-10, which the codec does not round.
             vector = (self._random.integers(-512, 513, MODEL.size) / 512 * self.scale).astype(np.float32)
-            result = finish(base, TrainedUpdate(None, make_update(coding, base, vector, base, None, candidate=None)))
+            update = make_update(coding, base, vector, base, None, candidate=None)
+            result = finish(base, TrainedUpdate(None, update, examples=training.learner.size))
             self.plain[result.payload.header.update_id] = vector
             done(result)
 

@@ -49,7 +49,7 @@ from flobc.protocol.trust import get_agreed_sizes
 from flobc.protocol.versions import is_current_protocol, name_source
 from flobc.report.traffic import compute_traffic
 from flobc.runtime.disk_usage import UsageRecord, find_records, show_record
-from flobc.runtime.health_issues import COMMON_EXAMPLES_WARNING_FILE, read_health_issues
+from flobc.runtime.problems import read_problems
 from flobc.study_proof.documents import encode_document
 from flobc.study_proof.participation import list_study_facts
 
@@ -163,7 +163,7 @@ def describe_tolerance(reader: ChainReader, path: Path | None) -> dict[str, obje
         is_iid = is_divided_here and load_settings(path, genesis.params).validator_partition in IID_SCHEMES
 
         # A validator that cannot use the common examples leaves a warning file in its folder.
-        unused_by = sorted(file.parent.name for file in path.glob(f"nodes/*/{COMMON_EXAMPLES_WARNING_FILE}"))
+        unused_by = sorted(node.name for node in path.glob("nodes/*") if read_problems(node, "common-examples-unused"))
 
     if unused_by:
         data["common_examples_unused_by"] = unused_by
@@ -398,11 +398,11 @@ def describe_run(path: Path, genesis: Genesis) -> dict[str, object]:
 
     processes = list_processes(path)
     stopped_services = [name for name, pid in processes.items() if pid is None]
-    issues = [line for name in processes for line in read_health_issues(path / "nodes" / name)]
+    problems = [problem for name in processes for problem in read_problems(path / "nodes" / name, "not-taking-part")]
     return {
         "running": len(stopped_services) < len(processes),
         "services": len(processes),
         "stopped": stopped_services,
-        "not_taking_part": [line.partition(":")[0] for line in issues],
+        "not_taking_part": [problem.node for problem in problems],
         **description,
     }

@@ -8,8 +8,6 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from functools import partial
 
-from pydantic import Field
-
 from flobc.config.attack_notation import AttackSpec, parse_slowdown
 from flobc.learning.frameworks.pytorch.device import wait_for_gpu
 from flobc.learning.task_api.task import Vector
@@ -23,16 +21,9 @@ from flobc.protocol.roles.duty_types import Train
 from flobc.research.attacks.attacker_builder import build_attacker, fit_attack
 from flobc.research.attacks.registry import parse_service_attack
 from flobc.runtime.event_loop import EventLoop
-from flobc.runtime.settings import TrainerSettings
+from flobc.runtime.settings import ExperimentSettings
 from flobc_trainer.__main__ import run_program
 from flobc_trainer.service import run_trainer
-
-
-class ExperimentSettings(TrainerSettings):
-    """A trainer's settings, and what its trainers do differently. An entry without ``@[NUMBER]`` applies to all."""
-
-    attacks: tuple[str, ...] = Field(default=(), description='JSON list such as ["sign_flip:factor=3@[4]"]')
-    slowdowns: tuple[str, ...] = Field(default=(), description='JSON list of factors such as ["20@[5]"]')
 
 
 @dataclass

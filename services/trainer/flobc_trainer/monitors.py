@@ -10,7 +10,7 @@ from flobc.ports.scheduler import Scheduler
 from flobc.preparation.node_learners import find_nonfinite_training_value
 from flobc.protocol.consensus.state import ChainState
 from flobc.runtime.event_loop import EventLoop
-from flobc.runtime.health_issues import ISSUES_FILE_NAME, HealthIssues
+from flobc.runtime.health_issues import HealthIssues
 from flobc.runtime.participation_monitor import ParticipationMonitor, ShareReview
 from flobc.runtime.settings import TrainerSettings
 from flobc_trainer.task_setup import LoadedTrainers
@@ -77,12 +77,12 @@ def start_monitors(
 
     Args:
         loaded: The task, whose data is searched if a training diverges, and the trainers' names for messages.
-        settings: The service's settings, with the trainers' shards and the directory for the file of health issues.
+        settings: The service's settings, with the trainers' shards.
         ledger: The client through which the monitors get a ledger's notices about these trainers.
         loop: The service's event loop, which runs the monitors and holds their metrics.
     """
     workload = loaded.workload
-    health_issues = HealthIssues(loop.metrics, settings.data / ISSUES_FILE_NAME)
+    health_issues = HealthIssues(loop.metrics, loop.problems)
     _watch_script(workload, health_issues, loop.scheduler)
 
     assignment = settings.get_shard_assignment()

@@ -7,7 +7,6 @@ it does for rules that compare updates.
 
 import logging
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import replace
 
 from flobc.adapters.prometheus import Metrics
@@ -23,7 +22,7 @@ from flobc.protocol.messages import Measurement, RoundResult, UpdateHeader, Vote
 from flobc.protocol.params import RULES
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.score_by_loss_or_accuracy import LOSS_LIMIT
-from flobc.runtime.health_issues import COMMON_EXAMPLES_WARNING_FILE
+from flobc.runtime.problems import ProblemFile
 from flobc.runtime.settings import ValidatorSettings
 from flobc_validator import worker_jobs
 from flobc_validator.scoring_pool import ScoringPool
@@ -56,6 +55,7 @@ class ScoringProcesses:
         genesis: The chain, which names the task.
         metrics: Records how long each job takes.
         pools: Builds the workers. By default, each is a new interpreter.
+        problems: Receives why the common examples are not used.
         on_nonfinite_loss: Called with the cause when the validator's shard no longer gives a finite loss, and with
             None when it does again. It runs on a worker thread.
 
@@ -71,11 +71,13 @@ class ScoringProcesses:
         metrics: Metrics,
         pools: PoolFactory | None = None,
         *,
+        problems: ProblemFile | None = None,
         on_nonfinite_loss: Callable[[str | None], None] = lambda _: None,
     ) -> None:
         self._settings = settings
         self._genesis = genesis
         self._metrics = metrics
+        self._problems = problems or ProblemFile()
         self._on_nonfinite_loss = on_nonfinite_loss
         self.pool = ScoringPool(settings, genesis, metrics, pools or PoolFactory())
         self.vectors = VectorKeeper(settings.data, genesis, self.pool)
@@ -100,17 +102,13 @@ class ScoringProcesses:
         return steps_per_model
 
     def _report_common_examples(self, why_unused: str | None) -> None:
-        """Say in the log, a metric and a file why the validator does not use the common examples, or that it does."""
+        """Report why the validator does not use the common examples, or that it does."""
         self._metrics.set("flobc_common_examples_unused", why_unused is not None)
-        path = self._settings.data / COMMON_EXAMPLES_WARNING_FILE
-
-        with suppress(OSError):  # other parts report a full disk
-            if why_unused is None:
-                path.unlink(missing_ok=True)
-            else:
-                warning = " ".join(describe_unused(why_unused).split())  # a task's error may have several lines
-                logger.warning("This validator %s", warning)
-                path.write_text(f"{warning}\n")
+        # A task's error may have several lines.
+        warnings = [] if why_unused is None else [" ".join(describe_unused(why_unused).split())]
+        for warning in warnings:
+            logger.warning("This validator %s", warning)
+        self._problems.report("common-examples-unused", warnings)
 
     def evaluate(self, duty: EvaluateBase) -> BaseEvaluation:
         """Return loss and metric of a certified model.

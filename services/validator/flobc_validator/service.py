@@ -26,7 +26,7 @@ from flobc.adapters.filesystem.atomic_files import make_private, remove_unfinish
 from flobc.adapters.filesystem.decryption_key_store import FileSecrets
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals, FileSteps
 from flobc.adapters.grpc import BlobClient, BlobServer
-from flobc.errors import FlobcError, LogLostError, UsageError
+from flobc.errors import FlobcError, UsageError
 from flobc.host.process_pool import PoolFactory
 from flobc.learning.user_code.plugins import require_rules
 from flobc.learning.user_code.task_code import validate_same_code
@@ -69,11 +69,11 @@ from flobc.protocol.roles.optimizer_access import (
 )
 from flobc.protocol.roles.validator import is_wanted, takes_part
 from flobc.protocol.sync_schemes import get_target
-from flobc.runtime import flood_monitor
 from flobc.runtime.chain_metrics import SHOWN_DIGITS, ChainMetrics, StopHeight, set_initial_chain_metrics
 from flobc.runtime.disk_usage import DiskUsageMonitor
 from flobc.runtime.event_loop import EventLoop, Topics, open_topics
-from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, ISSUES_FILE_NAME, HealthIssues
+from flobc.runtime.flood_monitor import FloodMonitor
+from flobc.runtime.health_issues import HealthIssues
 from flobc.runtime.log_mismatch import MismatchReport
 from flobc.runtime.log_start_position import Snapshot, Snapshots, StartPosition, find_validator_start
 from flobc.runtime.resting import RESTING_FILE, Rest
@@ -136,7 +136,9 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop, pools: PoolFacto
         health = _HealthReporter(chain, identity, settings, loop)
 
         # Start the processes that score and aggregate updates.
-        scorer = ScoringProcesses(settings, genesis, loop.metrics, pools, on_nonfinite_loss=health.on_nonfinite_loss)
+        scorer = ScoringProcesses(
+            settings, genesis, loop.metrics, pools, problems=loop.problems, on_nonfinite_loss=health.on_nonfinite_loss
+        )
         cleanup.callback(scorer.close)
 
         # Serve the stores to other nodes. The server starts before Kafka answers, and reports that it is not ready.
@@ -163,14 +165,13 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop, pools: PoolFacto
         parts = _collect_parts(
             settings, chain, identity, stores, scorer=scorer, topics=topics, snapshots=snapshot_store, start=start
         )
-        on_certified = _build_block_handler(scorer, settings, loop)
+        on_certified = _build_block_handler(scorer, loop)
         service = ValidatorService(
             parts,
             loop,
             on_membership=health.on_membership,
             on_certified=on_certified,
             on_log_issue=health.on_log_issue,
-            on_log_mismatch=MismatchReport(settings.data, loop).restart,
         )
         access.attach(service)  # until now, ``access`` knew only the genesis's model
 
@@ -288,15 +289,14 @@ def _collect_parts(
         rounds=settings.rounds,
         reading=reading,
         best_path=settings.data / "best",
-        floods_path=settings.data / flood_monitor.FILE_NAME,
         # A script must reach its own end.
         rest_directory=settings.data if settings.rest and not is_script(chain.genesis.task) else None,
     )
 
 
-def _build_block_handler(scorer: ScoringProcesses, settings: ValidatorSettings, loop: EventLoop) -> OnCertified:
+def _build_block_handler(scorer: ScoringProcesses, loop: EventLoop) -> OnCertified:
     """Return a function that adds a block to the journal, and has the block's model tested for backdoors."""
-    monitor = TriggerMonitor(scorer.measure_triggers, loop.scheduler, loop.metrics, settings.data / BACKDOORS_FILE_NAME)
+    monitor = TriggerMonitor(scorer.measure_triggers, loop.scheduler, loop.metrics, loop.problems)
 
     def on_certified(block: Block, parent: Header, params: ChainParams) -> None:
         scorer.vectors.on_certified(block, parent, params)
@@ -337,7 +337,7 @@ class _HealthReporter:
         self._chain = chain
         self._key = identity.public_key
         self._scheduler = loop.scheduler
-        self._issues = HealthIssues(loop.metrics, settings.data / ISSUES_FILE_NAME)
+        self._issues = HealthIssues(loop.metrics, loop.problems)
         self._name = chain.name_node(self._key, settings.name_node("validator", settings.index))
 
     def on_nonfinite_loss(self, cause: str | None) -> None:
@@ -489,7 +489,6 @@ class ServiceParts:
         rounds: The height at which the validator stops its work; 0 means never.
         reading: The stores for reading keys that change, or None if updates are not encrypted.
         best_path: The file that names the best model, or None if that model is not kept (CHAIN-35).
-        floods_path: The file that describes floods of the topics, or None if none is written.
         rest_directory: The folder for the files of ``Rest``, or None if the validator never rests.
     """
 
@@ -507,7 +506,6 @@ class ServiceParts:
     rounds: int = 0
     reading: ReadingStores | None = None
     best_path: Path | None = None
-    floods_path: Path | None = None
     rest_directory: Path | None = None
 
 
@@ -521,7 +519,6 @@ class ValidatorService:
             again.
         on_certified: Called with each block, its parent, and the params of its round.
         on_log_issue: Called with the reason why the log gives no next block, and with None when it has given one.
-        on_log_mismatch: Called if a second reading of the log differs. By default, the loop fails with this error.
 
     Raises:
         DataError: If the file of the last sealed round is damaged.
@@ -535,7 +532,6 @@ class ValidatorService:
         on_membership: Callable[[bool], None] = lambda _: None,
         on_certified: OnCertified = lambda *_: None,
         on_log_issue: Callable[[str | None], None] = lambda _: None,
-        on_log_mismatch: Callable[[LogLostError], None] | None = None,
     ) -> None:
         self._parts = parts
         self._loop = loop
@@ -551,7 +547,7 @@ class ValidatorService:
         # What is measured, kept and deleted after each block.
         start = parts.start
         self._chain_metrics = ChainMetrics(loop.metrics, start.state, parts.chain.annotations)
-        self._floods = flood_monitor.FloodMonitor(loop.metrics, loop.scheduler, lambda: self.state, parts.floods_path)
+        self._floods = FloodMonitor(loop.metrics, loop.scheduler, lambda: self.state, loop.problems)
         self._stop_height = StopHeight(loop.metrics, parts.chain.limit_rounds(parts.rounds))
         self._rest = None if parts.rest_directory is None else Rest(parts.rest_directory, loop.metrics, loop.scheduler)
         self._traces = ValidatorTraces(loop.tracer)
@@ -567,7 +563,7 @@ class ValidatorService:
             self._follower,
             loop.scheduler,
             self._log_reader.read_again,
-            on_mismatch=on_log_mismatch or loop.fail,
+            on_mismatch=MismatchReport(loop).restart,
             on_issue=on_log_issue,
         )
 

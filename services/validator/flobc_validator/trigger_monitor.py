@@ -1,21 +1,20 @@
 """Tests certified models with this validator's triggers, and tells only its own operator what it finds."""
 
-import contextlib
 import logging
 from collections.abc import Callable, Sequence
-from pathlib import Path
 
 from flobc.errors import FlobcError
 from flobc.learning.task_api.trigger_results import TriggerResult, describe_backdoors
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import Header
+from flobc.runtime.problems import ProblemFile
 
 logger = logging.getLogger(__name__)
 
 
 class TriggerMonitor:
-    """Reports backdoors in the log, in a metric, and in a file. The methods run on the loop.
+    """Reports backdoors in the log, in a metric, and among the service's problems. The methods run on the loop.
 
     One test runs at a time, and then that of the newest block. So a validator that reads an old log does not test
     every model in it.
@@ -24,16 +23,20 @@ class TriggerMonitor:
         measure: Returns what the triggers do to the model with a digest. It runs on a worker thread.
         scheduler: Runs the tests.
         meter: Receives the largest effect of any trigger.
-        path: The file that lists the backdoors in the newest tested model. It exists only while there are any.
+        problems: Receives the backdoors in the newest tested model.
     """
 
     def __init__(
-        self, measure: Callable[[bytes], Sequence[TriggerResult]], scheduler: Scheduler, meter: Meter, path: Path
+        self,
+        measure: Callable[[bytes], Sequence[TriggerResult]],
+        scheduler: Scheduler,
+        meter: Meter,
+        problems: ProblemFile,
     ) -> None:
         self._measure = measure
         self._scheduler = scheduler
         self._meter = meter
-        self._path = path
+        self._problems = problems
         self._waiting: Header | None = None
         self._is_running = False
         self._reported_triggers: set[str] = set()
@@ -68,7 +71,7 @@ class TriggerMonitor:
         self._scheduler.submit("triggers", attempt, duration_ms=0, done=finish)
 
     def _report(self, height: int, results: Sequence[TriggerResult]) -> None:
-        """Set the metric, log the backdoors that have appeared or disappeared, and write the file."""
+        """Set the metric, log the backdoors that have appeared or disappeared, and report those that are there."""
         # The metric does not name the triggers, because more people can read metrics than logs.
         if results:
             self._meter.set("flobc_trigger_effect_ratio", max(result.effect for result in results))
@@ -79,9 +82,4 @@ class TriggerMonitor:
         for name in sorted(self._reported_triggers - backdoors.keys()):
             logger.info("Block %d: the effect of the trigger %s is small again.", height, name)
         self._reported_triggers = set(backdoors)
-
-        with contextlib.suppress(OSError):  # other parts report a full disk
-            if backdoors:
-                self._path.write_text("".join(f"Block {height}: {sentence}\n" for sentence in backdoors.values()))
-            else:
-                self._path.unlink(missing_ok=True)
+        self._problems.report("backdoors", [f"Block {height}: {sentence}" for sentence in backdoors.values()])

@@ -12,18 +12,22 @@ from flobc.learning.task_api.task import DataSource, Examples, TrainResult, Trai
 from flobc.learning.tasks import get_task
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, finish_training, train_updates
 from flobc.preparation.genesis_builder import prepare_chain
+from tests.support.learners import bind
 from tests.support.settings import make_settings
 
 SETTINGS = make_settings(task="synthetic:parameters=1000", chunk_size=300)
 TRIVIAL = get_task(SETTINGS.task)
 PREPARED = prepare_chain(SETTINGS, as_workload(TRIVIAL))
 BASE = PREPARED.initial_model
-TRAINING = Training(b"", None, TRIVIAL.load(DataSource()).train, TrainSettings(), 0, encodes=True, ahead=True)
+TRAINING = Training(
+    b"", None, bind(TRIVIAL, TRIVIAL.load(DataSource()).train), TrainSettings(), 0, encodes=True, ahead=True
+)
 
 
 class Halving:
     """A task that halves the model. It keeps what ``keep`` returns for its result."""
 
+    name = "halving"
     default_settings = TRAINING.settings
     model_info = PREPARED.workload.model_info
 
@@ -37,7 +41,8 @@ class Halving:
 
 
 def train(task: object) -> TrainedUpdate:
-    return train_updates(task, UpdateCoding(PREPARED.genesis), BASE, [replace(TRAINING, continues=False)])[0]
+    training = replace(TRAINING, learner=bind(task, TRAINING.learner.examples), continues=False)
+    return train_updates(UpdateCoding(PREPARED.genesis), BASE, BASE, [training])[0]
 
 
 @pytest.mark.parametrize(
@@ -60,6 +65,7 @@ def test_a_task_may_return_a_view_of_its_own_weights() -> None:
     weights = BASE / 2
 
     class Viewing:
+        name = "viewing"
         default_settings = TRAINING.settings
         model_info = PREPARED.workload.model_info
 

@@ -14,7 +14,6 @@ from flobc.learning.privacy.secret_seed import get_public_seed
 from flobc.learning.task_api.task import DataSource
 from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.node.chain_followers import Environment, Follower
-from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
 from flobc.node.schedulers import VirtualScheduler
 from flobc.node.seeds import Durations
@@ -29,6 +28,7 @@ from flobc.protocol.params import ChainParams, PrivacyParams
 from flobc.runtime.settings import TrainerSettings
 from flobc_trainer.task_setup import build_trainer_context, load_task
 from tests.support.dialogue import Chain, build_genesis, build_params
+from tests.support.learners import bind
 from tests.support.settings import make_settings
 
 
@@ -69,20 +69,21 @@ def test_invalid_task_of_a_trainer() -> None:
     """PRIV-12: another party may have created the chain with another version of the task."""
     settings = make_settings(task="examples.numpy_task:task", trainers=4)
     genesis = prepare_chain(settings, as_workload(task)).genesis
-    assert load_task(genesis, build_settings(), 1)[0].name == task.name
+    assert load_task(genesis, build_settings(), 1).learners[0].workload.name == task.name
     with pytest.raises(UsageError, match="gradients of single examples"):
         load_task(replace(genesis, params=build_private_params()), build_settings(), 1)
 
 
-def build_engine(genesis: Genesis) -> LearningEngine:
-    return LearningEngine(task, replace(genesis, training=genesis.training or "{}"), MemoryModels(), lambda _: None)
+def build_context(genesis: Genesis, settings: TrainerSettings):
+    genesis = replace(genesis, training=genesis.training or "{}")
+    return build_trainer_context(as_workload(task), genesis, MemoryModels(), settings)
 
 
 @pytest.mark.parametrize(("own", "chosen"), [(0.0, 8.0), (3.0, 3.0)])
 def test_a_trainer_without_a_budget_uses_that_of_the_chain(own: float, chosen: float) -> None:
     """PRIV-17: the author of a chain with --dp-epsilon need not tell each trainer's operator."""
     genesis = state_budget(replace(build_genesis(params=build_private_params()), training='{"epochs":2}'), 8.0)
-    context = build_trainer_context(as_workload(build_engine(genesis)), build_settings(dp_epsilon=own))
+    context = build_context(genesis, build_settings(dp_epsilon=own))
     assert context.max_updates == count_updates(4.0, chosen, 1e-5)
     assert decode_train_settings(genesis.training).epochs == 2
 
@@ -92,10 +93,8 @@ def test_invalid_budgets_on_a_chain_without_noise(own: float, stated: float) -> 
     """PRIV-17: a trainer that expects protection must not train without it."""
     genesis = state_budget(replace(build_genesis(), training="{}"), stated)
     with pytest.raises(UsageError, match="without differential privacy"):
-        build_trainer_context(as_workload(build_engine(genesis)), build_settings(dp_epsilon=own))
-    assert (
-        build_trainer_context(as_workload(build_engine(genesis)), build_settings(dp_epsilon="inf")).max_updates is None
-    )
+        build_context(genesis, build_settings(dp_epsilon=own))
+    assert build_context(genesis, build_settings(dp_epsilon="inf")).max_updates is None
 
 
 def publish_one(genesis: Genesis, spec: TrainerSpec) -> Payload:
@@ -109,7 +108,7 @@ def publish_one(genesis: Genesis, spec: TrainerSpec) -> Payload:
     follower = Follower()
     follower.state = build_initial_state(genesis)
     environment = Environment(follower, VirtualScheduler(None), Durations(0))  # type: ignore[arg-type]
-    context = build_trainer_context(as_workload(build_engine(genesis)), build_settings())
+    context = build_context(genesis, build_settings())
     TrainerNode(environment, context, spec, published.append, add_training=train).step()
     return published[0]
 
@@ -124,10 +123,10 @@ def test_no_round_waits_for_a_trainer_that_restarts_with_a_spent_budget(monkeypa
     follower.state = chain.state
     monkeypatch.setattr(follower, "publish", chain.send)
     environment = Environment(follower, VirtualScheduler(None), Durations(0))  # type: ignore[arg-type]
-    context = replace(
-        build_trainer_context(as_workload(build_engine(chain.state.genesis)), build_settings()), max_updates=1
+    context = replace(build_context(chain.state.genesis, build_settings()), max_updates=1)
+    node = TrainerNode(
+        environment, context, TrainerSpec(1, chain.trainers[1], bind(task, task.load(DataSource()).train)), print
     )
-    node = TrainerNode(environment, context, TrainerSpec(1, chain.trainers[1], task.load(DataSource()).train), print)
     node.announce(Status.PRESENT)
     node.step()
     assert chain.state.round_view.active == (chain.trainers[0].public_key,)
@@ -138,15 +137,15 @@ def test_the_seed_of_a_tasks_own_noise_needs_the_trainers_key() -> None:
     genesis, shard = replace(build_genesis(), training="{}"), task.load(DataSource()).train
     trainer, attacker = Chain().trainers[:2]
     trainings: list[Training] = []
-    service = build_trainer_context(as_workload(build_engine(genesis)), build_settings())
+    service = build_context(genesis, build_settings())
     for context in (service, replace(service, noise_key=trainer), replace(service, noise_key=attacker)):
         follower = Follower()
         follower.state = build_initial_state(genesis)
         environment = Environment(follower, VirtualScheduler(None), Durations(0))  # type: ignore[arg-type]
-        spec = TrainerSpec(0, trainer, shard)
+        spec = TrainerSpec(0, trainer, bind(task, shard))
         TrainerNode(
             environment, context, spec, print, add_training=lambda training, *_: trainings.append(training)
         ).step()
-    own, with_key, guessed = (training.build_task_seed() for training in trainings)
+    own, with_key, guessed = (training.build_job(None, None).seed for training in trainings)
     assert own == with_key != guessed
     assert get_public_seed(own) == get_public_seed(guessed)

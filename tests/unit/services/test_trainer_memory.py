@@ -8,14 +8,17 @@ from examples.numpy_task import task
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.learning.learners.task_adapter import as_workload
 from flobc.preparation.genesis_builder import prepare_chain
-from flobc_trainer.task_setup import KEPT_MODELS, build_engine
+from flobc.runtime.settings import TrainerSettings
+from flobc_trainer.task_setup import KEPT_MODELS, build_trainer_context
 from tests.support.settings import resolve_keywords
+
+SETTINGS = TrainerSettings(kafka="kafka:9092", genesis="genesis", data="data", ledgers="ledger:7000", key="key")
 
 
 def test_old_models_are_forgotten() -> None:
     genesis = prepare_chain(resolve_keywords(), as_workload(task)).genesis
     models = MemoryModels(KEPT_MODELS)
-    engine = build_engine(task, genesis, models)
+    engine = build_trainer_context(as_workload(task), genesis, models, SETTINGS).engine
     seen = []
     for number in range(20):
         digest = bytes([number]) * 32

@@ -18,7 +18,7 @@ from flobc.learning.task_api.trigger_results import TriggerResult
 from flobc.ops.doctor.local_system import check_health_issues
 from flobc.ports.telemetry import Meter
 from flobc.preparation.genesis_builder import prepare_chain
-from flobc.runtime.health_issues import BACKDOORS_FILE_NAME
+from flobc.runtime.problems import ProblemFile
 from flobc.runtime.settings import ValidatorSettings
 from flobc_validator.scoring_processes import ScoringProcesses
 from flobc_validator.trigger_monitor import TriggerMonitor
@@ -49,7 +49,7 @@ def test_a_backdoor_is_reported_once_and_until_it_is_gone(tmp_path, caplog):
         lambda share: [TriggerResult("idle", 0, 0, 0), TriggerResult("corner", 3, 0, share)],
         scheduler,
         gauges,
-        directory / BACKDOORS_FILE_NAME,
+        ProblemFile(directory),
     )
 
     findings = []
@@ -75,7 +75,7 @@ def test_old_blocks_are_skipped_and_a_missing_model_stops_nothing(tmp_path, capl
         raise NotFoundError("No node has the model.")
 
     scheduler = HandScheduler()
-    monitor = TriggerMonitor(measure, scheduler, Meter(), tmp_path / BACKDOORS_FILE_NAME)
+    monitor = TriggerMonitor(measure, scheduler, Meter(), ProblemFile(tmp_path))
     for height in range(1, 6):
         monitor.on_block(header(height, height))
     scheduler.run()

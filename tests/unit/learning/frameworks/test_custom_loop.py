@@ -19,16 +19,10 @@ from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.frameworks.thread_limits import limit_threads
 from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.privacy.dp_sgd import require_gradients
-from flobc.learning.task_api.calls import (
-    describe_lost_capabilities,
-    evaluate_many,
-    judge_many,
-    measure,
-    prefers_many,
-    train_many,
-)
+from flobc.learning.task_api.calls import describe_lost_capabilities, evaluate_many, judge_many, measure
 from flobc.learning.task_api.task import Evaluation, Examples, TrainResult, TrainSettings
 from flobc.preparation.resolve import resolve
+from tests.support.learners import bind, train_many
 from tests.support.selection import slow_except
 
 SETTINGS = TrainSettings(learning_rate=0.01, batch_size=16, epochs=2)
@@ -192,7 +186,7 @@ def test_methods_that_a_subclass_replaces_are_used():
     task = Replaced("replaced", lambda: nn.Linear(6, 3), load)
     examples = build_examples()
     vectors = [task.initial_vector(seed) for seed in range(2)]
-    assert not prefers_many(task, examples)
+    assert not bind(task, examples).prefers_batches
     results = train_many(task, vectors, [examples] * 2, SETTINGS, [0, 1])
     assert all((result.vector == vector + 1).all() for result, vector in zip(results, vectors, strict=True))
     wanted = [task.evaluate(vector, examples) for vector in vectors]

@@ -23,21 +23,20 @@ from flobc.cli.main import main
 from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import DataError, UsageError
 from flobc.learning.frameworks.flower.record_encoding import decode_records, encode_records
-from flobc.learning.learners.task_adapter import as_workload
-from flobc.learning.task_api.calls import measure
-from flobc.learning.task_api.task import DataSource, Task
+from flobc.learning.learners.port import TrainJob, Workload
 from flobc.learning.tasks import get_task
 from flobc.learning.tasks.registry import get_workload
 from flobc.node.aggregation import build_optimizer
 from flobc.numerics.flat_vectors import Layout
 from flobc.numerics.server_optimizers import Moments, apply_optimizer
 from flobc.ops.local.system import create_system
-from flobc.preparation.data_shards import build_shards
+from flobc.preparation.data_shards import require_rows
 from flobc.preparation.genesis_builder import prepare_chain
+from flobc.preparation.node_learners import open_learners, open_trainers, open_validator
 from flobc.preparation.resolve import resolve
 from flobc.runtime.settings import TrainerSettings
 from flobc_trainer.task_setup import load_task
-from tests.support.learners import load_training_shards, load_validation_shard
+from tests.support.learners import train_on
 from tests.support.settings import make_settings, resolve_keywords
 
 APPS = Path(__file__).resolve().parents[3] / "support" / "flower_apps"
@@ -45,12 +44,12 @@ MESSAGES, CLASSIC, CENTRAL, NOISY = (f"flower:{APPS / name}" for name in ("messa
 
 
 @pytest.fixture(scope="module")
-def messages() -> Task:
+def messages() -> Workload:
     return get_task(MESSAGES)
 
 
 @pytest.fixture(scope="module")
-def classic() -> Task:
+def classic() -> Workload:
     return get_task(CLASSIC)
 
 
@@ -83,7 +82,7 @@ def test_an_app_without_accuracy_reports_none(tmp_path: Path, capsys: pytest.Cap
     assert re.search(rf"test loss +{actual['test_loss']:.4f}\n", capsys.readouterr().out)
 
 
-def test_first_model_and_its_kinds_of_arrays(messages: Task) -> None:
+def test_first_model_and_its_kinds_of_arrays(messages: Workload) -> None:
     kinds = {tensor.name: (tensor.kind, tensor.dtype) for tensor in messages.model_info().tensors}
     assert kinds == {"weights": ("train", "float64"), "calls": ("frozen", "int64"), "bias": ("train", "float32")}
     one, same, other = (messages.initial_vector(seed) for seed in (1, 1, 2))
@@ -91,14 +90,14 @@ def test_first_model_and_its_kinds_of_arrays(messages: Task) -> None:
     assert not np.array_equal(one, other)
 
 
-def test_the_strategys_configuration_of_each_round_reaches_the_client(classic: Task) -> None:
+def test_the_strategys_configuration_of_each_round_reaches_the_client(classic: Workload) -> None:
     """In round n, the client of partition 1 goes the part 0.5 / n from 9 to 1."""
-    second = load_training_shards(classic, ShardAssignment(1, 4, "iid", 0, None), 1)[0]
+    second = open_trainers(classic, ShardAssignment(1, 4, "iid", 0, None)).trainers[1]
     start = classic.initial_vector(0)
     assert start.tolist() == [9.0] * 3
     for height, expected in ((1, 7.0), (0, 5.0), (3, 8.0)):
-        trained = classic.train(start, second, classic.default_settings.at_round(height), 0)
-        assert trained.vector.tolist() == [expected] * 3
+        trained = train_on(second, start, classic.default_settings.at_round(height), 0)
+        assert trained.model.tolist() == [expected] * 3
         assert trained.examples == 5
 
 
@@ -112,51 +111,52 @@ def test_a_training_does_not_depend_on_what_the_strategy_draws(monkeypatch: pyte
 
     monkeypatch.setattr(FedAvg, "configure_train", draw_and_configure)
     task = get_task(f"{MESSAGES} learning-rate=0.4")
-    shard = load_training_shards(task, ShardAssignment(0, 2, "iid", 0, None), 1)[0]
+    learner = open_trainers(task, ShardAssignment(0, 2, "iid", 0, None)).trainers[0]
     start = task.initial_vector(0)
-    first, second = (task.train(start, shard, task.default_settings, 5).vector for _ in range(2))
+    first, second = (train_on(learner, start, task.default_settings, 5).model for _ in range(2))
     assert np.array_equal(first, second)
 
 
-def test_services_get_the_partitions_of_a_run_in_one_process(messages: Task) -> None:
-    shards = build_shards(make_settings(trainers=3, validators=4), messages)
-    assert [int(shard.features["partition-id"][0]) for shard in shards.trainers] == [0, 1, 2]
-    assert [int(shard.features["partition-id"][0]) for shard in shards.validators] == [0, 1, 2, 0]
-    for index, shard in enumerate(shards.validators):
+def list_partitions(learner):
+    return [node["partition-id"] for node in learner.node_configs]
+
+
+def test_services_get_the_partitions_of_a_run_in_one_process(messages: Workload) -> None:
+    learners = open_learners(make_settings(trainers=3, validators=4), messages)
+    assert [list_partitions(learner) for learner in learners.trainers] == [[0], [1], [2]]
+    assert [list_partitions(learners.get_validator(index)) for index in range(4)] == [[0], [1], [2], [0]]
+    for index in range(4):
         place = ShardAssignment(index, 4, "iid", 0, None)
-        assert load_validation_shard(messages, place, trainers=3).digest() == shard.digest()
+        assert open_validator(messages, place, trainers=3).node_configs == learners.get_validator(index).node_configs
 
 
 def test_the_number_of_partitions_can_be_fixed() -> None:
     """The chart's validators do not know how many trainers there will be."""
     task = get_task(f"{MESSAGES} num-partitions=2 local-epochs=3")
-    shards = build_shards(make_settings(trainers=3, validators=1), task)
-    assert [int(shard.features["partition-id"][0]) for shard in shards.trainers] == [0, 1, 0]
-    shard = load_validation_shard(task, ShardAssignment(1, 4, "iid", 0, None), trainers=0)
-    assert {name: value.tolist() for name, value in shard.features.items()} == {
-        "partition-id": [1],
-        "num-partitions": [2],
-    }
+    learners = open_learners(make_settings(trainers=3, validators=1), task)
+    assert [list_partitions(learners.get_trainer(index)) for index in range(3)] == [[0], [1], [0]]
+    validator = open_validator(task, ShardAssignment(1, 4, "iid", 0, None), trainers=0)
+    assert validator.node_configs == [{"partition-id": 1, "num-partitions": 2}]
 
 
-def test_the_servers_own_evaluation_measures_the_test_accuracy(messages: Task, classic: Task) -> None:
+def test_the_servers_own_evaluation_measures_the_test_accuracy(messages: Workload, classic: Workload) -> None:
     model = messages.initial_vector(0)
-    shards = build_shards(make_settings(trainers=3, validators=1), messages)
-    assert messages.evaluate(model, shards.test).examples == 1  # the ServerApp does not say how many
-    assert messages.evaluate(model, shards.validators[0]).examples == 40
-    every = build_shards(make_settings(trainers=3, validators=1), classic).test
-    assert classic.evaluate(np.zeros(3, np.float32), every).loss == pytest.approx((0 + 1 + 4) / 3)
+    learners = open_learners(make_settings(trainers=3, validators=1), messages)
+    assert learners.test.evaluate(model).examples == 1  # the ServerApp does not say how many
+    assert learners.validators[0].evaluate(model).examples == 40
+    every = open_learners(make_settings(trainers=3, validators=1), classic).test
+    assert every.evaluate(np.zeros(3, np.float32)).loss == pytest.approx((0 + 1 + 4) / 3)
 
 
 def test_the_server_and_its_clients_have_separate_global_variables() -> None:
     """The server evaluates on one partition. The clients that it asked, and those that train, have three."""
     task = get_task(CENTRAL)
-    shards = build_shards(make_settings(trainers=3, validators=1), task)
+    learners = open_learners(make_settings(trainers=3, validators=1), task)
     start = task.initial_vector(0)
     for _ in range(2):
-        assert task.evaluate(start, shards.test).loss == 5.5**2
-        trained = [task.train(start, shard, task.default_settings, 0) for shard in shards.trainers]
-        assert [(result.vector.tolist(), result.examples) for result in trained] == [
+        assert learners.test.evaluate(start).loss == 5.5**2
+        trained = [train_on(learner, start, task.default_settings, 0) for learner in learners.trainers]
+        assert [(result.model.tolist(), result.examples) for result in trained] == [
             ([1.5] * 2, 4),
             ([5.5] * 2, 4),
             ([9.5] * 2, 4),
@@ -165,10 +165,10 @@ def test_the_server_and_its_clients_have_separate_global_variables() -> None:
 
 def test_a_strategy_with_its_own_loop_configures_each_round() -> None:
     task = get_task(CENTRAL)
-    last = build_shards(make_settings(trainers=3, validators=1), task).trainers[2]
+    last = open_learners(make_settings(trainers=3, validators=1), task).trainers[2]
     start = task.initial_vector(0)
     for height, expected in ((0, 9.5), (2, 9.5 / 4), (1, 9.5 / 2)):
-        assert task.train(start, last, task.default_settings.at_round(height), 0).vector.tolist() == [expected] * 2
+        assert train_on(last, start, task.default_settings.at_round(height), 0).model.tolist() == [expected] * 2
 
 
 def test_a_server_may_name_a_folder_after_the_second_in_which_it_starts(
@@ -185,9 +185,9 @@ def test_a_server_may_name_a_folder_after_the_second_in_which_it_starts(
 
 def test_a_client_that_keeps_a_state_causes_one_warning(caplog: pytest.LogCaptureFixture) -> None:
     task = get_task(CENTRAL)
-    shard = build_shards(make_settings(trainers=3, validators=1), task).trainers[0]
+    learner = open_learners(make_settings(trainers=3, validators=1), task).trainers[0]
     for _ in range(2):
-        task.train(task.initial_vector(0), shard, task.default_settings, 0)
+        train_on(learner, task.initial_vector(0), task.default_settings, 0)
     (warning,) = caplog.messages
     assert "tiny-central keeps 'past' in context.state" in warning
     assert "validators score updates with an empty one" in warning
@@ -201,44 +201,46 @@ def test_invalid_secure_aggregation(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_the_server_evaluates_for_validators_if_the_clients_cannot(
-    classic: Task, monkeypatch: pytest.MonkeyPatch
+    classic: Workload, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     task = get_task(CENTRAL)
-    shards = build_shards(make_settings(trainers=2, validators=1), task)
-    assert task.evaluate(np.full(2, 4.5, np.float32), shards.validators[0]).loss == 1
+    learners = open_learners(make_settings(trainers=2, validators=1), task)
+    assert learners.validators[0].evaluate(np.full(2, 4.5, np.float32)).loss == 1
     monkeypatch.delattr("tiny_classic.apps.MeanClient.evaluate")
     with pytest.raises(UsageError, match="tiny-classic returns none"):
-        classic.evaluate(np.zeros(3, np.float32), shards.validators[0])
+        open_learners(make_settings(trainers=2, validators=1), classic).validators[0].evaluate(np.zeros(3, np.float32))
 
 
-def test_the_server_may_measure_the_accuracy_without_a_loss(messages: Task, monkeypatch: pytest.MonkeyPatch) -> None:
-    shards = build_shards(make_settings(trainers=3, validators=1), messages)
+def test_the_server_may_measure_the_accuracy_without_a_loss(
+    messages: Workload, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    learners = open_learners(make_settings(trainers=3, validators=1), messages)
     model = messages.initial_vector(0)
     for metrics, examples in (({"accuracy": 0.25}, 1), ({}, 120)):  # without metrics, the clients evaluate
         monkeypatch.setattr(
             "flobc.learning.frameworks.flower.strategy_adapter.ServerPlan.evaluate_centrally",
             lambda *_, _m=metrics: _m,
         )
-        actual = messages.evaluate(model, shards.test)
+        actual = learners.test.evaluate(model)
         assert actual.examples == examples
         assert np.isnan(actual.loss) == bool(metrics)
 
 
 def test_options_name_the_metrics_and_all_others_are_measured(monkeypatch: pytest.MonkeyPatch) -> None:
     task = get_task(f'{MESSAGES} loss-metric=elbo accuracy-metric="top1"')
-    test = build_shards(make_settings(trainers=3, validators=1), task).test
+    test = open_learners(make_settings(trainers=3, validators=1), task).test
     monkeypatch.setattr(
         "flobc.learning.frameworks.flower.strategy_adapter.ServerPlan.evaluate_centrally",
         lambda *_: {"kl_loss": 0.5, "elbo": 2.0, "top1": 0.25},
     )
-    assert measure(task, task.initial_vector(0), test) == {"loss": 2.0, "accuracy": 0.25, "kl_loss": 0.5}
+    assert test.measure(task.initial_vector(0)) == {"loss": 2.0, "accuracy": 0.25, "kl_loss": 0.5}
 
 
 def test_a_run_says_which_strategy_is_replaced(
-    classic: Task, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    classic: Workload, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    shards = build_shards(make_settings(trainers=2), classic)
-    (note,) = shards.describe(classic)  # FedAvg
+    open_learners(make_settings(trainers=2), classic)
+    (note,) = classic.list_notes()  # FedAvg
     assert "validators reject updates" in note
     private = f"{MESSAGES} noise=1.0"
     command = ["run", "--task", private, "--trainers=2", "--validators=1", "--rounds=1", "--dir", str(tmp_path / "run")]
@@ -246,18 +248,16 @@ def test_a_run_says_which_strategy_is_replaced(
     assert "DifferentialPrivacyServerSideFixedClipping, so nothing adds its noise" in capsys.readouterr().err
 
 
-def test_the_run_config_can_be_changed(messages: Task) -> None:
-    shard = load_training_shards(messages, ShardAssignment(0, 2, "iid", 0, None), 1)[0]
+def test_the_run_config_can_be_changed(messages: Workload) -> None:
     longer = get_task(f"{MESSAGES} local-epochs=3 learning-rate=0.1")
+    trainers = [open_trainers(each, ShardAssignment(0, 2, "iid", 0, None)).trainers[0] for each in (messages, longer)]
     start = messages.initial_vector(0)
-    assert not np.array_equal(
-        *(each.train(start, shard, each.default_settings, 0).vector for each in (messages, longer))
-    )
+    assert not np.array_equal(*(trainer.fit(start, messages.default_settings, 0) for trainer in trainers))
 
 
-def test_a_data_directory_reaches_the_app_as_data_path(messages: Task, tmp_path: Path) -> None:
-    shards = build_shards(make_settings(trainers=2, data_directory=tmp_path), messages)
-    assert shards.trainers[1].features["data-path"].tolist() == [str(tmp_path)]
+def test_a_data_directory_reaches_the_app_as_data_path(messages: Workload, tmp_path: Path) -> None:
+    learners = open_learners(make_settings(trainers=2, data_directory=tmp_path), messages)
+    assert learners.trainers[1].node_configs[0]["data-path"] == str(tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -269,14 +269,14 @@ def test_invalid_task(text: str, reason: str) -> None:
         get_task(text)
 
 
-def test_invalid_use_of_what_belongs_to_the_app(messages: Task) -> None:
-    build_shards(make_settings(trainers=2), messages)
+def test_invalid_use_of_what_belongs_to_the_app(messages: Workload) -> None:
+    open_learners(make_settings(trainers=2), messages)
     with pytest.raises(UsageError, match="divides its data itself"):
-        build_shards(make_settings(trainers=2, partition="label:2"), messages)
+        open_learners(make_settings(trainers=2, partition="label:2"), messages)
     with pytest.raises(UsageError, match="training settings of its own"):
-        resolve({"epochs": 2}, as_workload(messages))
-    with pytest.raises(UsageError, match="nothing to split"):
-        messages.load(DataSource())
+        resolve({"epochs": 2}, messages)
+    with pytest.raises(UsageError, match="no examples for this"):
+        require_rows(messages, "this")
 
 
 @pytest.mark.parametrize(
@@ -358,9 +358,9 @@ PERSONAL = f"flower:{APPS / 'personal'}"
 @pytest.mark.parametrize("kind", ["messages", "classic"])
 def test_each_client_gets_its_own_configuration_from_a_strategy_that_sees_the_true_clients(kind: str) -> None:
     task = get_task(f'{PERSONAL} kind="{kind}"')
-    shards = build_shards(make_settings(trainers=3, validators=1), task)
-    for partition, shard in enumerate(shards.trainers):
-        trained = task.train(task.initial_vector(0), shard, task.default_settings, 0).vector
+    learners = open_learners(make_settings(trainers=3, validators=1), task)
+    for partition, learner in enumerate(learners.trainers):
+        trained = train_on(learner, task.initial_vector(0), task.default_settings, 0).model
         assert trained.tolist() == [partition, 3, 1, 0]  # its place, all clients, whether the id is its own, its memory
 
 
@@ -382,7 +382,8 @@ def test_a_clients_state_lasts_between_rounds_and_restarts_and_reaches_its_test(
 )
 def test_a_run_says_what_the_strategy_does_not_get(options: str, trainers: int, note: str) -> None:
     task = get_task(f"{PERSONAL} {options}")
-    _, sentence = build_shards(make_settings(trainers=trainers), task).describe(task)
+    open_learners(make_settings(trainers=trainers), task)
+    _, sentence = task.list_notes()
     assert note in sentence
 
 
@@ -441,7 +442,7 @@ def test_the_central_evaluation_gets_the_number_of_its_round_and_must_not_steer(
     task = get_task(f'{ADAPTIVE} kind="central"')
     result = run(task=task, rounds=3, workers=1, **TWO_CLIENTS)
     assert {height: test.loss for height, test in result.tests.items()} == {0: 0, 1: 1, 2: 2, 3: 3}
-    _, note = task.notes
+    _, note = task.list_notes()
     assert "must not depend on its results" in note
 
 
@@ -513,7 +514,7 @@ def test_a_central_evaluation_that_changes_the_configuration_is_announced_and_re
     """The strategy is plain FedAvg. In Flower, the steps would be 10, 20 and 30."""
     task = get_task(f'{ADAPTIVE} kind="steering"')
     assert run(task=task, rounds=3, workers=1, **TWO_CLIENTS).vector[0] == 3
-    assert any("must not depend on its results" in note for note in task.notes)
+    assert any("must not depend on its results" in note for note in task.list_notes())
     assert caplog.text.count("central evaluation changed 'step' in the configuration") == 1
 
 
@@ -529,10 +530,10 @@ def test_stored_records_keep_their_values_types_and_order() -> None:
 
 
 @pytest.mark.parametrize("damaged", [b"{", b"\xff", b"[[1]]", b'[[1, [["a", "other", []]]]]', b"3"])
-def test_invalid_stored_state(classic: Task, damaged: bytes) -> None:
-    shard = build_shards(make_settings(trainers=2, validators=1), classic).trainers[0]
+def test_invalid_stored_state(classic: Workload, damaged: bytes) -> None:
+    learner = open_learners(make_settings(trainers=2, validators=1), classic).trainers[0]
     with pytest.raises(DataError, match=r"stored state .* is damaged"):
-        classic.train_with_state(classic.initial_vector(0), shard, classic.default_settings, 0, damaged)
+        learner.train(TrainJob(classic.initial_vector(0), classic.default_settings, 0, damaged))
 
 
 def test_what_an_app_prints_while_it_is_imported_goes_to_stderr(

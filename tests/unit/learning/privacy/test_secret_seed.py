@@ -17,10 +17,12 @@ from examples.numpy_task import task as numpy_task
 from flobc import run
 from flobc.learning.frameworks.pytorch.determinism import own_randomness
 from flobc.learning.frameworks.pytorch.task import TorchTask
+from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.privacy.default_generators import seed_generator
 from flobc.learning.privacy.secret_seed import SecretSeed, get_public_seed
 from flobc.learning.task_api.task import DataSource, Examples, Task, TrainResult, TrainSettings
-from flobc.research.simulation.task_workers import TaskInProcesses
+from flobc.research.simulation.worker_learners import WorkerLearner, Workers
+from tests.support.learners import bind
 
 OPTIONS: dict[str, Any] = {"trainers": 2, "validators": 1, "workers": 1}
 SETTINGS = TrainSettings(optimizer="sgd", learning_rate=0.1, batch_size=32, epochs=1)
@@ -127,15 +129,15 @@ class UnseededTask(NoisyTask):
 def test_worker_processes_do_not_draw_the_same_noise() -> None:
     """Even if the task's module seeds the default generators when it is loaded."""
 
-    def build_task() -> Task:
+    def build_workload():
         np.random.seed(0)
         torch.manual_seed(0)
-        return UnseededTask()
+        return as_workload(UnseededTask())
 
     task = UnseededTask()
     shard: Examples = task.load(DataSource()).train
     drawn = []
     for _ in range(2):
-        with closing(TaskInProcesses(task, build_task, 1)) as lent:
-            drawn.append(lent.train_many([task.initial_vector(0)], [shard], SETTINGS, [0])[0].vector)
+        with closing(Workers(build_workload, 1)) as workers:
+            drawn.append(WorkerLearner(bind(task, shard), workers).fit(task.initial_vector(0), SETTINGS, 0))
     assert (drawn[0] != drawn[1]).all()

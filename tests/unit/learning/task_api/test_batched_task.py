@@ -14,7 +14,7 @@ from examples.numpy_task import task as numpy_task
 from flobc.errors import DataError, UsageError
 from flobc.learning.frameworks.pytorch.task import Objective, TorchTask
 from flobc.learning.frameworks.thread_limits import limit_threads
-from flobc.learning.task_api.calls import evaluate_many, prefers_many, train_many
+from flobc.learning.task_api.calls import evaluate_many
 from flobc.learning.task_api.capabilities import BatchedTask, has_capability
 from flobc.learning.task_api.task import (
     DataSource,
@@ -27,6 +27,7 @@ from flobc.learning.task_api.task import (
     Vector,
 )
 from flobc.learning.tasks.models import build_mlp, build_paper_cnn, build_small_cnn
+from tests.support.learners import bind, train_many
 
 PIXELS = 16
 CLASSES = 3
@@ -128,7 +129,7 @@ def draw_vectors(task: Task, count: int) -> list[Vector]:
 def test_a_task_says_which_models_it_prefers_many_of(name: str) -> None:
     """Not those with state beside the weights, with randomness, with branches on values, or large ones."""
     assert has_capability(TASKS[name], BatchedTask)
-    assert prefers_many(TASKS[name], build_shard(8, 0)) == (name in TOGETHER)
+    assert bind(TASKS[name], build_shard(8, 0)).prefers_batches == (name in TOGETHER)
 
 
 @pytest.mark.slow
@@ -264,7 +265,7 @@ def test_many_at_once_are_scored_as_one_by_one(name: str) -> None:
         assert one.accuracy == pytest.approx(other.accuracy, abs=1e-9)
         assert one.examples == len(shard)
     assert evaluate_many(task, [], shard) == []
-    assert train_many(task, [], [], TrainSettings(), []) == []
+    assert task.train_many([], [], TrainSettings(), []) == []
 
 
 def test_large_examples_are_scored_in_small_batches_by_many_models_too() -> None:
@@ -301,7 +302,7 @@ def test_a_custom_loss() -> None:
     task = TorchTask("own", TOGETHER["mlp"], unavailable, loss=own)
     shards = [build_shard(9, 0), build_shard(12, 1)]
     vectors = draw_vectors(task, 2)
-    assert prefers_many(task, shards[0])
+    assert bind(task, shards[0]).prefers_batches
     training = TrainSettings(learning_rate=0.01, batch_size=4)
     require_alike(
         train_many(task, vectors, shards, training, [0, 1]), train_alone(task, vectors, shards, training, [0, 1])
@@ -313,7 +314,7 @@ def test_a_task_without_batching_is_called_once_per_model() -> None:
     shards = [splits.train[:50], splits.train[50:]]
     vectors = draw_vectors(numpy_task, 2)
     assert not has_capability(numpy_task, BatchedTask)
-    assert not prefers_many(numpy_task, splits.train)
+    assert not bind(numpy_task, splits.train).prefers_batches
 
     training = numpy_task.default_settings
     actual = train_many(numpy_task, vectors, shards, training, [1, 2])
@@ -328,7 +329,7 @@ def test_shipped_networks_that_gain_nothing_are_left_alone() -> None:
     for build, shape in ((build_paper_cnn, (1, 28, 28)), (build_small_cnn, (1, 8, 8))):
         task = TorchTask("cnn", build, unavailable, input_shape=shape)
         examples = Examples(np.zeros((4, *shape), np.float32), np.zeros(4, np.int64))
-        assert not prefers_many(task, examples)
+        assert not bind(task, examples).prefers_batches
 
 
 def test_invalid_examples_are_named() -> None:
@@ -341,6 +342,6 @@ def test_invalid_examples_are_named() -> None:
         train_many(task, vectors, [shard, wrong], TrainSettings(), [0, 1])
     with pytest.raises(DataError, match="labels"):
         evaluate_many(task, vectors, wrong)
-    assert prefers_many(task, shard), "one shard's wrong examples must not switch batching off"
+    assert bind(task, shard).prefers_batches, "one shard's wrong examples must not switch batching off"
     with pytest.raises(UsageError, match="float32 vector of"):
         train_many(task, [vectors[0], vectors[1][:-1]], [shard, shard], TrainSettings(), [0, 1])

@@ -11,6 +11,7 @@ from torch import nn
 from flobc import Examples, PersonalizedTask, Splits, TorchTask, TrainSettings, run
 from flobc.adapters.filesystem.local_states import FileLocalStates
 from flobc.errors import DataError, UsageError
+from flobc.learning.learners.task_adapter import TaskWorkload
 from flobc.research.simulation.trainers import Trainers
 
 SETTINGS = TrainSettings(learning_rate=0.5, batch_size=16, epochs=2)
@@ -77,31 +78,39 @@ def test_a_resumed_run_continues_with_its_local_layers(tmp_path):
 
 
 class CountingTask(TorchTask):
-    """Its state has a byte for each training. After each round, it notes the states beside the published updates."""
+    """Its state has a byte for each training."""
 
     def __init__(self):
         super().__init__("counting", build_model, load_opposite_sites, SETTINGS)
+
+    def train_with_state(self, vector, examples, settings, seed, state):
+        return self.train(vector, examples, settings, seed), state + b"."
+
+
+class CountingWorkload(TaskWorkload):
+    """After each round, it notes the states beside the published updates."""
+
+    def __init__(self):
+        super().__init__(CountingTask())
         self.published = Counter()
         self.seen = []
 
-    def train_with_state(self, vector, examples, settings, seed, state):
-        return self.train_with_feedback(vector, examples, settings, seed, state, feedback=())
-
-    def train_with_feedback(self, vector, examples, settings, seed, state, *, feedback):
-        assert list(feedback) == [b"%d" % height for height in range(1, settings.round)]
-        return self.train(vector, examples, settings, seed), state + b"."
+    def train(self, learners, jobs):
+        for job in jobs:
+            assert list(job.feedback) == [b"%d" % height for height in range(1, job.settings.round)]
+        return super().train(learners, jobs)
 
     def get_feedback_receiver(self):
         return "the test"
 
-    def compute_feedback(self, vector, feedback, states):
+    def compute_feedback(self, model, feedback, states):
         self.seen.append(([len(state) for state in states], [self.published[index] for index in range(len(states))]))
         return b"%d" % (len(feedback) + 1)
 
 
 def test_an_evaluation_gets_only_the_states_of_trainings_that_have_ended_in_virtual_time(monkeypatch):
     """A worker computes a slow trainer's training long before its end, at a moment that differs from run to run."""
-    task = CountingTask()
+    task = CountingWorkload()
     send = Trainers.send
 
     def count_and_send(self, index, payload):
