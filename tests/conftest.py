@@ -11,7 +11,7 @@ from hypothesis import HealthCheck, settings
 
 from flobc.chain.seeded_keys import draw_key_seed
 from flobc.host.process_memory import skip_last_collection
-from flobc.learning.task_api.capabilities import ExplainedTask, has_capability, has_public_data
+from flobc.learning.task_api.calls import has_encoding, has_public_data
 from flobc.research.simulation import runner
 from tests.support.brokers import kafka_address  # noqa: F401  a fixture for every folder
 from tests.support.redis_server import redis_address  # noqa: F401  a fixture for every folder
@@ -105,7 +105,7 @@ def repeatable_keys() -> Iterator[None]:
     on files take the path of secret keys, with a fixed secret. Other processes, and ``random_keys``, are as for users.
     """
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(runner, "has_public_data", lambda task: not has_capability(task, ExplainedTask))
+        patch.setattr(runner, "has_public_data", lambda task: not has_encoding(task))
         patch.setattr(runner, "draw_key_seed", lambda: 1 << 255)
         yield
 
