@@ -1,6 +1,5 @@
 """Tune a pretrained language model on a user's own chats, and let an exported one answer."""
 
-import hashlib
 import logging
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -29,12 +28,13 @@ from flobc.learning.frameworks.pytorch.computed_tensors import find_differing_te
 from flobc.learning.frameworks.pytorch.determinism import own_randomness
 from flobc.learning.frameworks.pytorch.device import get_device
 from flobc.learning.frameworks.pytorch.distinct_tokens import computing_distinct_tokens
-from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule
+from flobc.learning.frameworks.pytorch.flat_parameters import digest_vector
 from flobc.learning.frameworks.pytorch.huggingface_files import import_library, load_files, load_tokenizer, quietly
+from flobc.learning.frameworks.pytorch.model_errors import explaining_errors
 from flobc.learning.frameworks.pytorch.model_factory import read_vector
 from flobc.learning.frameworks.pytorch.model_probe import ModelTraits
 from flobc.learning.frameworks.pytorch.nested_labels import require_tensor
-from flobc.learning.frameworks.pytorch.objectives import IGNORED, OBJECTIVES
+from flobc.learning.frameworks.pytorch.objectives import IGNORED, OBJECTIVES, Objective
 from flobc.learning.frameworks.pytorch.placement import find_device
 from flobc.learning.task_api.model_files import ADAPTER_CONFIG, DIGEST_PREFIXES
 from flobc.learning.task_api.task import DataSource, Evaluation, Examples, Indices, Splits, Vector
@@ -87,7 +87,6 @@ class ChatTask(DataTask):
             warmup_rounds=0,
             micro_batch_size=self._tuning.micro_batch_size,
         )
-        self._objective = OBJECTIVES["model"]
 
         self._checkpoint: Checkpoint | None = None
         self._skips_prompts = False
@@ -100,22 +99,26 @@ class ChatTask(DataTask):
 
     def get_encoding(self) -> Mapping[str, Any]:
         """Return the name of the model, and how it is tuned."""
-        own = {"format": CHATS, "model": self._options.model, "tune": self._options.tune or TUNINGS[0]}
-        return self._find_known(self._source) or own
+        own = {"format": CHATS, "model": self.options.model, "tune": self.options.tune or TUNINGS[0]}
+        return self.find_known_encoding(self.trial_source) or own
 
     def initial_vector(self, seed: int) -> Vector:
         """Return a new adapter of shape (D,) for this seed, without loading the base again."""
-        if self._options.start_from:
+        if self.options.start_from:
             return super().initial_vector(seed)
 
         info = self.model_info()
-        module: Any = self._factory.build(seed=0)
+        module: Any = self.module_pool.factory.build(seed=0)
         with own_randomness(seed):
             for layer in module.modules():
                 if hasattr(layer, "reset_lora_parameters"):
                     layer.lora_A.cpu()  # a GPU draws other numbers, but all parties need the same
                     layer.reset_lora_parameters("default", init_lora_weights=True)
         return read_vector(module, info)
+
+    def get_objective(self) -> Objective:
+        """Return the loss that the model computes itself."""
+        return OBJECTIVES["model"]
 
     def get_chain_metric(self) -> ChainMetric:
         """Return the accuracy: the share of the answers' tokens that the model predicts."""
@@ -127,7 +130,7 @@ class ChatTask(DataTask):
         The last model's results are cached for each chat. The results by site and their bootstrap ask for the same
         chats dozens of times.
         """
-        digest = hashlib.sha256(np.ascontiguousarray(vector).data).digest()
+        digest = digest_vector(vector)
         cache = self._score_cache
         if cache.model != digest:
             cache = _ScoreCache(digest, {})
@@ -137,8 +140,8 @@ class ChatTask(DataTask):
         sums = cache.sums
         # If any chat is not cached, all are scored again, because the last bits depend on which chats share a pass.
         if any(key not in sums for key in keys):
-            with self._explained(examples):
-                module = self._replica(vector, examples, seed=0).module.eval()
+            with explaining_errors(self.name, examples):
+                module = self.prepare_parts(examples).model.load_replica(vector).module.eval()
                 sums = dict(zip(keys, _score_each(module, examples, skips_prompts=self._skips_prompts), strict=True))
             cache.sums.update(sums)
 
@@ -158,17 +161,18 @@ class ChatTask(DataTask):
         return ()
 
     def _get_pretrained(self, source: DataSource) -> PretrainedModel:
-        pretrained = self._find_pretrained(source)
+        pretrained = self.find_pretrained(source)
         assert pretrained is not None  # the task's name requires one
         return pretrained
 
-    def _find_tokenizer(self) -> Any:
-        return self._get_pretrained(self._source).chat_tokenizer
+    def find_exported_tokenizer(self) -> Any:
+        """Return the pretrained model's tokenizer, with its chat template."""
+        return self._get_pretrained(self.trial_source).chat_tokenizer
 
-    def _load_splits(self, source: DataSource) -> Splits:
+    def read_splits(self, source: DataSource) -> Splits:
         """Load and tokenize the chats, and remember the person of each and the notes about the data."""
-        path = resolve(self._options.path, source.directory)
-        data = load_own(path, replace(build_data_options(self._options, source.directory), division=self._division))
+        path = resolve(self.options.path, source.directory)
+        data = load_own(path, replace(build_data_options(self.options, source.directory), division=self.get_division()))
         if data.encoding["format"] != CHATS:
             raise DataError(f"{path} holds no chats, but the model learns from them; give it .jsonl files.")
 
@@ -178,51 +182,52 @@ class ChatTask(DataTask):
         chats = [data.chats[index] for part in parts for index in np.asarray(part.features)]
         encoded = encode_chats(pretrained.chat_tokenizer, chats, _limit_length(self._tuning, pretrained.config))
 
-        if not self._notes:  # a task may load its data several times
+        if not self.notes:  # a task may load its data several times
             for warning in (*describe_left_out(path), *encoded.warnings):
                 logger.warning("%s", warning)
-        self._notes = (*data.notes, *self._describe_start())
+        self.notes = (*data.notes, *self.describe_start())
 
         # Encoding may drop chats, so find the part, the person and the site of those that remain.
         part_numbers = np.repeat(range(len(parts)), list(map(len, parts)))[encoded.kept]
         rows = [np.flatnonzero(part_numbers == number) for number in range(len(parts))]
         self._persons = tuple(np.concatenate(data.persons)[encoded.kept][part_rows] for part_rows in rows)
-        self._division = replace(self._division, parts=data.parts, persons=self._persons)
+        self.keep_division(replace(self.get_division(), parts=data.parts, persons=self._persons))
         site_names: list[Any] = [splits.groups, splits.validation_groups, splits.test_groups]
         groups = None if splits.groups is None else np.concatenate(site_names)[encoded.kept]
         return build_splits([encoded.examples[part_rows] for part_rows in rows], rows, groups)
 
-    def _load_few(self) -> Examples:
+    def load_trial_examples(self) -> Examples:
         """Return made-up tokens for the export's check, which would take minutes with long chats and a large model."""
         tokens = np.arange(1, 9).reshape(2, 4)
         return Examples({"input_ids": tokens, "attention_mask": np.ones_like(tokens)}, tokens)
 
-    def _probe(self, few: Examples) -> ModelTraits:
+    def get_known_traits(self) -> ModelTraits:
         """Return the traits without trial passes. ``remembers`` makes the first training check them."""
-        config = self._get_pretrained(self._source).config.get_text_config().to_dict()
+        config = self._get_pretrained(self.trial_source).config.get_text_config().to_dict()
         draws = any(value for name, value in config.items() if "drop" in name)
         return ModelTraits(
             draws_training=draws, draws_evaluation=False, recomputes=False, remembers=True, moving=frozenset()
         )
 
-    def _arrange(self, replica: FlatModule, batches: Iterable[Batch], _per_pass: int) -> Iterator[Batch]:
+    def arrange_batches(
+        self, module: nn.Module, batches: Iterable[Batch], per_pass: int, *, draws: bool
+    ) -> Iterator[Batch]:
         """Yield trimmed batches. Meanwhile the module computes equal tokens once, unless dropout makes them differ."""
-        draws = replica.module.training and (self._traits is None or self._traits.draws_training)
-        with nullcontext() if draws else computing_distinct_tokens(replica.module):
+        with nullcontext() if draws else computing_distinct_tokens(module):
             yield from (_trim(batch, skips_prompts=self._skips_prompts) for batch in batches)
 
-    def _build_module(self) -> nn.Module:
+    def build_for_encoding(self) -> nn.Module:
         """Load the pretrained language model, and add a LoRA adapter unless all weights are tuned."""
         tuning = self._tuning
         if self._checkpoint is None:
             options = _choose_precision(tuning.base)
-            self._checkpoint = self._get_pretrained(self._source).open_checkpoint("CausalLM", options)
+            self._checkpoint = self._get_pretrained(self.trial_source).open_checkpoint("CausalLM", options)
 
         module: Any
         module, random_weights = self._checkpoint.load_model()
         # Weights that the checkpoint lacks would be random, and a masked language model would see the answers.
         if random_weights or "MaskedLM" in str(module.config.architectures):
-            raise UsageError(f"{self._options.model} is not a complete model that writes text; choose one for chats.")
+            raise UsageError(f"{self.options.model} is not a complete model that writes text; choose one for chats.")
         self._skips_prompts = _LOGITS_OPTION in read_signature(module.forward).parameters
 
         if tuning.method != ALL_WEIGHTS:

@@ -44,7 +44,6 @@ from flobc.learning.data.task_uri import (
     resolve,
 )
 from flobc.learning.frameworks.pytorch.batches import Batch
-from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule
 from flobc.learning.frameworks.pytorch.model_factory import find_other_frozen, read_vector
 from flobc.learning.frameworks.pytorch.objectives import OBJECTIVES, Objective
 from flobc.learning.frameworks.pytorch.reported_metrics import R2, Array, Metrics, Scorer
@@ -98,25 +97,24 @@ class DataTask(TorchTask):
 
     Args:
         options: The path of the data, and what the user says about it. Nothing is read until it is needed.
+
+    Attributes:
+        notes: Sentences about the data that was loaded.
     """
 
     def __init__(self, options: TaskUri) -> None:
         settings = choose_settings(options.tune) if is_pretrained(options.model) else SETTINGS
-        super().__init__(str(options), self._build_module, self._load_splits, settings)
+        super().__init__(str(options), self.build_for_encoding, self.read_splits, settings)
 
         self._pretrained: PretrainedModel | None = None
         self._kept_encoding: Mapping[str, Any] | None = None  # an encoding that is not derived from the data
         self._expected_digest = b""
         self._division = Division()
-        self._options = options
+        self.options = options
         self._data: LoadedData | None = None
         self._table: tuple[Path, DataOptions] | None = None
-        self._notes: tuple[str, ...] = ()
-
-    @property
-    def notes(self) -> Sequence[str]:
-        """Sentences about the data that was loaded."""
-        return self._notes
+        self._class_weights: tuple[float, ...] = ()
+        self.notes: tuple[str, ...] = ()
 
     @property
     def has_own_loop(self) -> bool:
@@ -125,7 +123,7 @@ class DataTask(TorchTask):
 
     def suggest_settings(self, trainers: int) -> Suggestions:
         """Return the settings that suit the model."""
-        options = self._options
+        options = self.options
         if is_pretrained(options.model):  # it converges in a few rounds, and momentum overshoots
             return Suggestions({"server_optimizer": "none"})
 
@@ -133,12 +131,15 @@ class DataTask(TorchTask):
         is_table = bool(options.label or options.schema) or options.path.lower().endswith(TABLES)
         return Suggestions(without_privacy=suggest_training(is_table=is_table))
 
-    def model_info(self) -> ModelInfo:
-        """Return the module's tensors, and a learning rate if the data needs a lower one than the default."""
-        with self._lock:
-            if self._info is None:
-                self._info = replace(super().model_info(), learning_rate=_choose_learning_rate(self.get_encoding()))
-            return self._info
+    def complete_model_info(self, info: ModelInfo) -> ModelInfo:
+        """Add a learning rate, if the data needs a lower one than the default."""
+        return replace(info, learning_rate=_choose_learning_rate(self.get_encoding()))
+
+    def get_objective(self) -> Objective:
+        """Return the loss for the encoding's outcome, with the class weights of the loaded data."""
+        if self._class_weights:
+            return build_weighted_objective(self._class_weights)
+        return choose_objective(self.get_encoding())
 
     def get_encoding(self) -> Mapping[str, Any]:
         """Return how the data is encoded, and the name of the model.
@@ -148,16 +149,16 @@ class DataTask(TorchTask):
         Raises:
             DataError: The data is needed, but cannot be loaded.
         """
-        with self._lock:
-            known_encoding = self._find_known(self._source)
+        with self.module_pool.lock:
+            known_encoding = self.find_known_encoding(self.trial_source)
             if known_encoding is not None:
                 return known_encoding
 
-            if self._data is None and self._options.schema:
-                encoding = read_schema(resolve(self._options.schema, self._source.directory)).to_json()
+            if self._data is None and self.options.schema:
+                encoding = read_schema(resolve(self.options.schema, self.trial_source.directory)).to_json()
             else:
                 if self._data is None:
-                    self.load(self._source)
+                    self.load(self.trial_source)
                 assert self._data is not None
                 encoding = self._data.encoding
 
@@ -165,10 +166,10 @@ class DataTask(TorchTask):
 
     def _add_model(self, encoding: Mapping[str, Any]) -> dict[str, Any]:
         full_encoding = {**encoding, "model": self._choose_model(encoding)}
-        if is_pretrained(self._options.model):
-            full_encoding["tune"] = self._options.tune or TUNINGS[0]
-            if self._options.size:
-                full_encoding["image_size"] = int(self._options.size)
+        if is_pretrained(self.options.model):
+            full_encoding["tune"] = self.options.tune or TUNINGS[0]
+            if self.options.size:
+                full_encoding["image_size"] = int(self.options.size)
         return full_encoding
 
     def get_chain_metric(self) -> ChainMetric:
@@ -209,38 +210,39 @@ class DataTask(TorchTask):
                     return data, candidate
         return load_own(path, options), options
 
-    def _find_known(self, source: DataSource) -> Mapping[str, Any] | None:
+    def find_known_encoding(self, source: DataSource) -> Mapping[str, Any] | None:
         """Return the encoding that was kept or that the model to start from has, or None."""
-        if self._kept_encoding is None and self._options.start_from:
-            path = resolve(self._options.start_from, source.directory)
+        if self._kept_encoding is None and self.options.start_from:
+            path = resolve(self.options.start_from, source.directory)
             exported_encoding = read_exported_encoding(path)
-            _require_same_model(self._options, exported_encoding, path)
+            _require_same_model(self.options, exported_encoding, path)
             self._kept_encoding = exported_encoding
         return self._kept_encoding
 
     def initial_vector(self, seed: int) -> Vector:
         """Return an untrained model of shape (D,), or the exported one that the task starts from."""
-        if not self._options.start_from:
+        if not self.options.start_from:
             return super().initial_vector(seed)
 
         info = self.model_info()
-        module = self._factory.build_anew(seed=0)
-        load_exported_tensors(resolve(self._options.start_from, self._source.directory), module)
+        module = self.module_pool.factory.build_anew(seed=0)
+        load_exported_tensors(resolve(self.options.start_from, self.trial_source.directory), module)
 
         name = find_other_frozen(module, info)
         if name is not None:
-            raise UsageError(f"{self._options.start_from} has another {name} than its pretrained model has now.")
+            raise UsageError(f"{self.options.start_from} has another {name} than its pretrained model has now.")
         return read_vector(module, info)
 
-    def _find_tokenizer(self) -> Any:
+    def find_exported_tokenizer(self) -> Any:
         """Return a tokenizer that cuts texts where the training does. Images keep the model's own processor."""
         return self._pretrained.tokenizer if self._pretrained is not None and has_text(self.get_encoding()) else None
 
-    def _find_pretrained(self, source: DataSource) -> PretrainedModel | None:
-        with self._lock:
-            if self._pretrained is None and is_pretrained(self._options.model):
-                size = int(self._options.size or (self._find_known(source) or {}).get("image_size", 0))
-                self._pretrained = PretrainedModel(self._options.model, source.directory, size)
+    def find_pretrained(self, source: DataSource) -> PretrainedModel | None:
+        """Return the pretrained model that the options name, or None. A folder is searched in the ``source``."""
+        with self.module_pool.lock:
+            if self._pretrained is None and is_pretrained(self.options.model):
+                size = int(self.options.size or (self.find_known_encoding(source) or {}).get("image_size", 0))
+                self._pretrained = PretrainedModel(self.options.model, source.directory, size)
             return self._pretrained
 
     def require_gradients(self) -> None:
@@ -251,28 +253,31 @@ class DataTask(TorchTask):
         Raises:
             UsageError: The model predicts survival, or the encoding would be derived from the data.
         """
-        if self._options.time or (self._options.schema and has_time(self.get_encoding())):
+        if self.options.time or (self.options.schema and has_time(self.get_encoding())):
             raise UsageError(
                 "Survival cannot be trained with differential privacy, because Cox's loss compares patients with each "
                 "other; predict the event within a fixed time instead, or train without privacy."
             )
 
-        if not is_pretrained(self._options.model) or "columns" in self.get_encoding():
-            require_private_encoding(self._options)
+        if not is_pretrained(self.options.model) or "columns" in self.get_encoding():
+            require_private_encoding(self.options)
         super().require_gradients()
 
-    def _arrange(self, _replica: FlatModule, batches: Iterable[Batch], per_pass: int) -> Iterable[Batch]:
-        if not is_pretrained(self._options.model):
+    def arrange_batches(
+        self, module: nn.Module, batches: Iterable[Batch], per_pass: int, *, draws: bool
+    ) -> Iterable[Batch]:
+        """Group a pretrained model's texts by length, and give its images the fastest layout."""
+        if not is_pretrained(self.options.model):
             return batches
         return arrange_batches(batches, TEXTS if has_text(self.get_encoding()) else IMAGES, per_pass)
 
-    def _load_few(self) -> Examples:
+    def load_trial_examples(self) -> Examples:
         """Return a few examples. A party with only the encoding for a pretrained model gets made-up ones."""
         try:
-            return super()._load_few()
+            return super().load_trial_examples()
         except DataError:
-            pretrained = self._find_pretrained(self._source)
-            has_encoding = self._options.schema or self._find_known(self._source)
+            pretrained = self.find_pretrained(self.trial_source)
+            has_encoding = self.options.schema or self.find_known_encoding(self.trial_source)
             if pretrained is None or not has_encoding:
                 raise
 
@@ -280,18 +285,18 @@ class DataTask(TorchTask):
         encoding = self.get_encoding()
         classes = list_classes(encoding)
         labels = np.arange(2) if classes else np.arange(2, dtype=np.float32)
-        self._set_objective(encoding, labels)
+        self._weigh_classes(encoding, labels)
 
         if has_text(encoding):
             return Examples(pretrained.encode_texts(np.array(["a text", "a longer text"])), labels)
         return Examples({"pixel_values": np.random.default_rng(0).normal(size=(2, *encoding["shape"]))}, labels)
 
-    def _load_splits(self, source: DataSource) -> Splits:
-        """Load and encode the user's data. Also choose the loss and metrics that fit it, and collect notes."""
-        options = self._options
+    def read_splits(self, source: DataSource) -> Splits:
+        """Load and encode the user's data. Also choose the class weights and metrics that fit it, and collect notes."""
+        options = self.options
         data_options = build_data_options(options, source.directory)
-        data_options = replace(data_options, encoding=self._find_known(source), division=self._division)
-        pretrained = self._find_pretrained(source)
+        data_options = replace(data_options, encoding=self.find_known_encoding(source), division=self._division)
+        pretrained = self.find_pretrained(source)
         if pretrained is not None:
             data_options = replace(data_options, encode_picture=pretrained.encode_picture)
 
@@ -301,7 +306,7 @@ class DataTask(TorchTask):
             raise UsageError(f"{path.name} holds chats; add kind={CHAT_KIND} to the task's name, or use --data.")
         self._choose_model(data.encoding)  # refuses a model that cannot read this data
 
-        with self._lock:
+        with self.module_pool.lock:
             if pretrained is not None and has_text(data.encoding):
                 data = _tokenize(data, pretrained)
             if self._data is None:  # a task may load its data several times
@@ -314,8 +319,8 @@ class DataTask(TorchTask):
 
             labels = data.splits.train.labels
             self.metrics, notes = choose_metrics(data.encoding, labels)
-            objective_notes = self._set_objective(data.encoding, labels)
-            self._notes = (*data.notes, *objective_notes, *notes, *self._describe_start())
+            weight_notes = self._weigh_classes(data.encoding, labels)
+            self.notes = (*data.notes, *weight_notes, *notes, *self.describe_start())
         return data.splits
 
     def read_examples(self, source: DataSource, path: Path) -> Examples:
@@ -326,10 +331,10 @@ class DataTask(TorchTask):
         """
         self.describe_with(source)
         encoding = self.get_encoding()
-        pretrained = self._find_pretrained(source)
+        pretrained = self.find_pretrained(source)
 
         # These columns only divide the data, so the file need not have them.
-        options = replace(self._options, partition_by="", group_by="", split_by="")
+        options = replace(self.options, partition_by="", group_by="", split_by="")
         data_options = replace(build_data_options(options, source.directory), encoding=encoding)
         if pretrained is not None:
             data_options = replace(data_options, encode_picture=pretrained.encode_picture)
@@ -338,11 +343,12 @@ class DataTask(TorchTask):
         examples = concatenate([splits.train, splits.validation, splits.test])
         if pretrained is None or not has_text(encoding):
             return examples
-        with self._lock:
+        with self.module_pool.lock:
             return Examples(pretrained.encode_texts(np.asarray(examples.features)), examples.labels)
 
-    def _describe_start(self) -> Iterator[str]:
-        options = self._options
+    def describe_start(self) -> Iterator[str]:
+        """Yield a note about the exported model from which the task starts, if there is one."""
+        options = self.options
         if options.start_from and self._division.known_parts:
             yield f"starts from {options.start_from}, whose training examples stay out of the test"
         elif options.start_from:
@@ -352,15 +358,16 @@ class DataTask(TorchTask):
         """Read the loaded table again, or return None for other data. Its texts are too large to keep in each node."""
         return None if self._table is None else load_own(*self._table).rows
 
-    def _set_objective(self, encoding: Mapping[str, Any], labels: Array) -> list[str]:
-        """Choose the loss for these training labels, and return notes about it."""
-        if not self._options.class_weight:
-            self._objective = choose_objective(encoding)
+    def _weigh_classes(self, encoding: Mapping[str, Any], labels: Array) -> list[str]:
+        """Choose the class weights for these training labels, and return notes about them."""
+        if not self.options.class_weight:
             return []
 
         classes = list_classes(encoding)
-        weights = compute_class_weights(self._options.class_weight, classes, labels)
-        self._objective = build_weighted_objective(weights)
+        weights = compute_class_weights(self.options.class_weight, classes, labels)
+        if weights != self._class_weights:  # balanced weights depend on the data, which may be loaded again
+            self._class_weights = weights
+            self.discard_parts()
 
         shown = [f"{name} {weight:.3g}" for name, weight in zip(classes, weights, strict=True)]
         return [f"class weights in the loss: {', '.join(shown[:10])}{', ...' if len(shown) > 10 else ''}"]
@@ -370,8 +377,8 @@ class DataTask(TorchTask):
         classes = list_classes(self.get_encoding())
         missed_warnings = []
         if classes and len(test) and test.labels.ndim == 1:
-            is_weighted = bool(self._options.class_weight)
-            correct_per_class = self._compare_with_constant(vector, test).count_found()
+            is_weighted = bool(self.options.class_weight)
+            correct_per_class = self.prepare_parts(test).evaluator.compare_with_constant(vector, test).count_found()
             missed_warnings = describe_missed_classes(
                 correct_per_class, test.labels, classes, is_weighted=is_weighted, is_private=is_private
             )
@@ -379,7 +386,7 @@ class DataTask(TorchTask):
 
     def _choose_model(self, encoding: Mapping[str, Any]) -> str:
         """Return the name of the model, which must be able to read data with this encoding."""
-        requested_model = self._options.model
+        requested_model = self.options.model
         if is_pretrained(requested_model) and "columns" in encoding and not has_text(encoding):
             raise UsageError(
                 f"The schema has no text for {requested_model}; write one with flobc data describe --text COLUMN."
@@ -399,8 +406,9 @@ class DataTask(TorchTask):
         default = "linear" if has_time(encoding) else models[0]
         return requested_model or default
 
-    def _build_module(self) -> nn.Module:
-        return build_module(self.get_encoding(), self._find_pretrained(self._source))
+    def build_for_encoding(self) -> nn.Module:
+        """Return the first model for the task's encoding."""
+        return build_module(self.get_encoding(), self.find_pretrained(self.trial_source))
 
 
 def _require_same_model(options: TaskUri, exported: Mapping[str, Any], path: Path) -> None:

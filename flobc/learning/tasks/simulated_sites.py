@@ -149,7 +149,7 @@ class SimulatedSites(PublicDataTask):
         if not self._options.trained:
             return vector
 
-        train = _load_pooled(self._data_set, self._source).train
+        train = _load_pooled(self._data_set, self.trial_source).train
         earlier_rows = np.flatnonzero(train.labels[: len(train) // _EARLIER_SHARE] < _COMMON_CLASSES)
         return self.train(
             vector, train[earlier_rows], replace(self.default_settings, steps=_EARLIER_STEPS), seed

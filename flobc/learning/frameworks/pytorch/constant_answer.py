@@ -1,13 +1,10 @@
 """Find out whether a model is better than one that gives every example the same answer."""
 
-import hashlib
 import math
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
-from weakref import WeakKeyDictionary
 
-import numpy as np
 import torch
 from torch import Tensor
 
@@ -17,7 +14,6 @@ from flobc.learning.frameworks.pytorch.predictions import Kind, Predictions, rea
 from flobc.learning.frameworks.pytorch.reported_metrics import count_classes
 from flobc.learning.frameworks.pytorch.single_examples import list_row_shapes
 from flobc.learning.task_api.shuffled_labels import NO_SKILL, WHAT_TO_TRY
-from flobc.learning.task_api.task import Examples, Vector
 
 _STANDARD_ERRORS = 2
 """A model without skill is further ahead than this in about one of 40 test sets."""
@@ -83,26 +79,6 @@ class ConstantComparison:
         if self._looks_like_probabilities:
             advice = f"Its outputs are read as logits, but all lie between 0 and 1, as probabilities do. {advice}"
         return [f"{NO_SKILL}: {evidence}. {advice}"]
-
-
-class LastComparisons:
-    """The comparison of the last model on each test set. An entry is dropped with its examples."""
-
-    def __init__(self) -> None:
-        self._entries: WeakKeyDictionary[Examples, tuple[bytes, ConstantComparison]] = WeakKeyDictionary()
-
-    def get(self, vector: Vector, test: Examples) -> ConstantComparison | None:
-        """Return the stored comparison if it is that of this model, otherwise None."""
-        digest, comparison = self._entries.get(test, (b"", None))
-        return comparison if digest == _compute_digest(vector) else None
-
-    def put(self, vector: Vector, test: Examples, comparison: ConstantComparison) -> None:
-        """Store a model's comparison, in place of that of an earlier model."""
-        self._entries[test] = (_compute_digest(vector), comparison)
-
-
-def _compute_digest(vector: Vector) -> bytes:
-    return hashlib.sha256(np.ascontiguousarray(vector).data).digest()
 
 
 def _average(outputs: Tensor) -> Tensor:

@@ -24,6 +24,7 @@ from flobc.errors import DataError, FlobcError, UsageError, describe_origin
 from flobc.host.process_pool import ProcessPool
 from flobc.learning.frameworks.pytorch.batches import Batch
 from flobc.learning.frameworks.pytorch.computed_tensors import find_computed, find_differing_tensor
+from flobc.learning.frameworks.pytorch.declaration import TaskDeclaration, open_few
 from flobc.learning.frameworks.pytorch.device import get_device, set_device
 from flobc.learning.frameworks.pytorch.huggingface_export import SavedModel, check_folder, digest_files, save_model
 from flobc.learning.frameworks.pytorch.huggingface_files import (
@@ -32,16 +33,13 @@ from flobc.learning.frameworks.pytorch.huggingface_files import (
     is_of_transformers,
     load_tokenizer,
 )
-from flobc.learning.frameworks.pytorch.model_factory import (
-    ModelFactory,
-    read_vector,
-    view_as_floats,
-)
+from flobc.learning.frameworks.pytorch.model_factory import read_vector, view_as_floats
 from flobc.learning.frameworks.pytorch.output_comparison import CHECK_SEED, Behaviour, Run, move_weights, observe
 from flobc.learning.frameworks.pytorch.placement import find_device, get_local, place_module
+from flobc.learning.frameworks.pytorch.probed_model import ModulePool
 from flobc.learning.frameworks.tensor_files import compare_tensors
 from flobc.learning.task_api.model_files import DIGEST_PREFIXES, describe_other_file, find_other_file
-from flobc.learning.task_api.task import Examples, ModelInfo, Vector
+from flobc.learning.task_api.task import ModelInfo, Vector
 from flobc.protocol.genesis import ModelSpec, place_tensors
 
 logger = logging.getLogger(__name__)
@@ -101,43 +99,26 @@ def restore_module(module: nn.Module, spec: ModelSpec, vector: Vector) -> nn.Mod
 
 @dataclass(frozen=True)
 class ModelExporter:
-    """Restores and exports the models of a task, and rehearses the export.
+    """Restores and exports the models of a task, and rehearses the export. Only comparing outputs needs data."""
 
-    Attributes:
-        name: The task's name, for messages.
-        factory: Builds its modules.
-        feeds_labels: Whether the module also gets the labels.
-        load_few: Returns a few examples, with which outputs are compared.
-        open_few: Turns them into a batch for a module.
-        find_tokenizer: Returns the tokenizer to export, or None for that of the pretrained model.
-        get_used_tokenizer: Returns the tokenizer that the task's loader has used, or None.
-        release_modules: Frees the task's modules, before the exported folder is loaded.
-    """
-
-    name: str
-    factory: ModelFactory
-    feeds_labels: bool
-    load_few: Callable[[], Examples]
-    open_few: Callable[[Examples, nn.Module], Batch]
-    find_tokenizer: Callable[[], Any]
-    get_used_tokenizer: Callable[[], Any]
-    release_modules: Callable[[], None]
+    task: TaskDeclaration
+    modules: ModulePool
 
     def digest_files(self, module: nn.Module) -> tuple[tuple[str, bytes], ...]:
         """Return the names and digests of the files that are certified with a transformers model."""
         if not is_of_transformers(module):
             return ()
-        tokenizer = self.find_tokenizer()
+        tokenizer = self.task.find_exported_tokenizer()
         with self._explaining_export():
             return digest_files(module, tokenizer)
 
     def restore_model(self, vector: Vector, model: ModelSpec) -> nn.Module:
         """Return a certified model as a module of ``build_model``, in evaluation mode. It shares no memory."""
-        built = self.factory.build_anew(0, partial(_size_layers, spec=model))
+        built = self.modules.factory.build_anew(0, partial(_size_layers, spec=model))
         return restore_module(built, model, vector)
 
     def _restore_shared(self, vector: Vector, model: ModelSpec) -> nn.Module:
-        return restore_module(self.factory.build(0, partial(_size_layers, spec=model)), model, vector)
+        return restore_module(self.modules.factory.build(0, partial(_size_layers, spec=model)), model, vector)
 
     def encode_model(self, vector: Vector, model: ModelSpec) -> bytes:
         """Return a certified model as a safetensors file, which a module of ``build_model`` can load."""
@@ -145,7 +126,7 @@ class ModelExporter:
 
     def build_computed_tensors(self, model: ModelSpec) -> dict[str, bytes]:
         """Return the bytes of those frozen tensors of ``model`` that a new module computes, by name."""
-        module = self.factory.build(0, partial(_size_layers, spec=model))
+        module = self.modules.factory.build(0, partial(_size_layers, spec=model))
         computed = find_computed(module, [tensor.name for tensor in model.tensors if tensor.kind == "frozen"])
         return {name: tensor.values for name, tensor in computed.items() if tensor.values}
 
@@ -166,7 +147,7 @@ class ModelExporter:
             expected_behaviour = observe(module, compute_outputs)
             saved_model = self._save_model(module, directory)
             del module  # so that the process never holds two models
-            self.release_modules()
+            self.modules.release()
             check_folder(saved_model, compute_outputs, expected_behaviour)
 
         differing_file = find_other_file(directory, model)
@@ -174,7 +155,9 @@ class ModelExporter:
             raise UsageError(describe_other_file(differing_file))
 
     def _save_model(self, module: nn.Module, directory: Path) -> SavedModel:
-        return save_model(module, directory, self.find_tokenizer(), partial(self.factory.build, 0))
+        return save_model(
+            module, directory, self.task.find_exported_tokenizer(), partial(self.modules.factory.build, 0)
+        )
 
     def rehearse(self, model: ModelSpec, info: ModelInfo, rebuild: Rebuild | None) -> bool:
         """Rehearse the export, and return whether that was possible here.
@@ -196,7 +179,7 @@ class ModelExporter:
         Return False if the outputs cannot be computed here, for example for lack of data. ``cleanup`` gets a callback
         that undoes the change of the weights. The other arguments are those of :meth:`rehearse`.
         """
-        module = self.factory.build(seed=0)
+        module = self.modules.factory.build(seed=0)
         cleanup.callback(_restore_weights, _remember_weights(place_module(module)))
 
         compute_outputs = None
@@ -208,7 +191,7 @@ class ModelExporter:
             # first training gives a better message.
             lacks_data = compute_outputs is None and isinstance(error, DataError)
             level = logging.INFO if lacks_data else logging.WARNING
-            logger.log(level, "The export of %s cannot be rehearsed here (%s).", self.name, describe_origin(error))
+            logger.log(level, "The export of %s cannot be rehearsed here (%s).", self.task.name, describe_origin(error))
             return False
         vector = read_vector(module, info)
 
@@ -220,12 +203,12 @@ class ModelExporter:
                 else:
                     check_export = partial(self._check_tensors, _store_tensors(module, Path(folder)))
                 del module  # free it, because the check builds a second module
-                self.factory.release()
+                self.modules.factory.release()
                 check_export(compute_outputs, expected_behaviour)
             self._check_tokenizer(Path(folder))
 
         if rebuild:
-            self.factory.release()
+            self.modules.factory.release()
             self._check_in_new_process(rebuild, _Rehearsed(model, vector, compute_outputs, expected_behaviour))
         return True
 
@@ -237,13 +220,13 @@ class ModelExporter:
             logger.warning(
                 "flobc verify will confirm only the vector in an exported folder of %s, because the model's library "
                 "converts tensors when it saves them (%s); give auditors the chain too, or choose another adapter.",
-                self.name,
+                self.task.name,
                 error,
             )
 
     def _check_tokenizer(self, folder: Path) -> None:
         """Check that an exported tokenizer is the one that the loader has used."""
-        loader_tokenizer = self.get_used_tokenizer()
+        loader_tokenizer = self.task.load_summary.tokenizer
         if loader_tokenizer is None or not (folder / "tokenizer_config.json").exists():
             return
         exported_tokenizer = load_tokenizer(str(folder))
@@ -252,13 +235,13 @@ class ModelExporter:
             loader_tokenizer.chat_template,
         ):
             raise UsageError(
-                f"The loader of {self.name} uses another tokenizer than its export would have; pass it to the task "
-                "as tokenizer=."
+                f"The loader of {self.task.name} uses another tokenizer than its export would have; pass it to the "
+                "task as tokenizer=."
             )
 
     def _check_tensors(self, stored_tensors: dict[str, Tensor | Path], run: Run, expected: Behaviour) -> None:
         """Warn if a module with another seed has other outputs after it has loaded ``stored_tensors``."""
-        module = self.factory.build(CHECK_SEED)
+        module = self.modules.factory.build(CHECK_SEED)
         state = module.state_dict()
         difference: str | None = "it has other tensors"
         with suppress(KeyError, RuntimeError):
@@ -272,7 +255,7 @@ class ModelExporter:
             logger.warning(
                 "An export of %s will be incomplete: if a new module loads it, %s. Keep random constants in the state "
                 "dict with register_buffer, or draw them with a fixed seed.",
-                self.name,
+                self.task.name,
                 difference,
             )
 
@@ -284,13 +267,13 @@ class ModelExporter:
                     _compare_rebuilt, str(get_device()), cloudpickle.dumps(rebuild), cloudpickle.dumps(rehearsed)
                 )
         except Exception as error:  # the user's own code may raise anything
-            logger.warning("A new process cannot build %s, so its export may fail (%s).", self.name, error)
+            logger.warning("A new process cannot build %s, so its export may fail (%s).", self.task.name, error)
             return
 
         if difference:
             raise UsageError(
-                f"The model of {self.name} cannot be exported or shared: in a new process, {difference}. Seed what "
-                "its code draws at import, and let the model depend on no hash of a text and no order of a set."
+                f"The model of {self.task.name} cannot be exported or shared: in a new process, {difference}. Seed "
+                "what its code draws at import, and let the model depend on no hash of a text and no order of a set."
             )
 
     @contextmanager
@@ -298,12 +281,12 @@ class ModelExporter:
         try:
             yield
         except OSError as error:
-            raise DataError(f"Cannot write the model of {self.name} ({error}); free disk space.") from error
+            raise DataError(f"Cannot write the model of {self.task.name} ({error}); free disk space.") from error
         except Exception as error:  # the model's library may raise anything
             reason = str(error) if isinstance(error, FlobcError) else f"saving it fails ({describe_origin(error)})"
             raise UsageError(
-                f"The model of {self.name} cannot be exported: {reason}. Change the model or its adapter, or wrap it "
-                "in a torch module of your own, whose export is a plain file of all tensors."
+                f"The model of {self.task.name} cannot be exported: {reason}. Change the model or its adapter, or "
+                "wrap it in a torch module of your own, whose export is a plain file of all tensors."
             ) from error
 
     def _choose_run(self, module: nn.Module) -> Run:
@@ -313,13 +296,13 @@ class ModelExporter:
         """
         device = find_device(place_module(module))
         try:
-            batch = self.open_few(self.load_few(), module)
+            batch = open_few(self.task, self.task.load_trial_examples(), module)
         except DataError:
             if not is_of_transformers(module):
                 raise
             inputs = {name: each.to(device) for name, each in build_probe_inputs(module).items()}
             return partial(_run, Batch(inputs, torch.empty(0)), feeds_labels=False)
-        return partial(_run, batch, feeds_labels=self.feeds_labels)
+        return partial(_run, batch, feeds_labels=self.task.get_objective().feeds_labels)
 
 
 def _run(batch: Batch, module: nn.Module, *, feeds_labels: bool) -> Any:
@@ -363,10 +346,10 @@ def _compare_rebuilt(device: str, rebuild: bytes, job: bytes) -> str | None:
 
     exporter: ModelExporter = cloudpickle.loads(rebuild)()
     with suppress(DataError):
-        exporter.load_few()  # a builder may use what the loader has found
+        exporter.task.load_trial_examples()  # a builder may use what the loader has found
     rehearsed: _Rehearsed = cloudpickle.loads(job)  # only now, because it may hold classes of the task's code
 
-    module = exporter.factory.build(seed=0)
+    module = exporter.modules.factory.build(seed=0)
     try:
         restore_module(module, rehearsed.model, rehearsed.vector)
     except UsageError as error:

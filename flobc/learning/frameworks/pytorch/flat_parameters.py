@@ -1,6 +1,7 @@
 """A thread's copy of a torch module, whose learnable state is one flat tensor."""
 
 import gc
+import hashlib
 from collections.abc import Collection, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import NamedTuple
@@ -254,6 +255,11 @@ class FlatModule:
     def drawing(self) -> AbstractContextManager[None]:
         """Context manager: reserve the process's default generators for this thread, if the module draws from them."""
         return nullcontext() if self._stream is None else self._stream.drawing()
+
+
+def digest_vector(vector: Vector) -> bytes:
+    """Return the SHA-256 of a model's values, as the key of a cache or as a seed."""
+    return hashlib.sha256(np.ascontiguousarray(vector).data).digest()
 
 
 def _find_trained_runs(info: ModelInfo, moving: Collection[str]) -> list[tuple[int, int]]:

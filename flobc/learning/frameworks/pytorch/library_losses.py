@@ -220,8 +220,8 @@ def get_ignored(objective: Objective) -> int:
     return ignored if isinstance(ignored, int) else IGNORED
 
 
-def note_reduction(objective: Objective, outputs: Any, labels: Labels) -> Objective:
-    """Return the objective, marked with ``is_sum`` if its loss adds up the examples instead of averaging them.
+def adds_up_examples(objective: Objective, outputs: Any, labels: Labels) -> bool:
+    """Return whether the loss adds up the examples instead of averaging them.
 
     Only a loss that FLoBC does not recognise is tested. It counts as a sum if repeating the batch doubles its value.
     """
@@ -231,9 +231,8 @@ def note_reduction(objective: Objective, outputs: Any, labels: Labels) -> Object
         with suppress(RuntimeError, ValueError, TypeError, LookupError, AttributeError, AssertionError):
             batch_loss = given_loss(outputs, labels)
             repeated_batch_loss = given_loss(*join_batches([(outputs, labels)] * 2))
-            if abs(repeated_batch_loss / batch_loss - 2) < _ROUNDING:
-                return replace(objective, loss=replace(given_loss, is_sum=True))
-    return objective
+            return bool(abs(repeated_batch_loss / batch_loss - 2) < _ROUNDING)
+    return False
 
 
 def weigh_batch(objective: Objective, outputs: Any, labels: Labels) -> tuple[float, float]:

@@ -10,7 +10,6 @@ examples of a dataset always come one by one, because a ``collate_fn`` may pad o
 import hashlib
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
@@ -21,17 +20,17 @@ from torch.func import functional_call, grad, vmap
 from torch.overrides import TorchFunctionMode
 
 from flobc.errors import DataError, UsageError, describe_origin
-from flobc.learning.frameworks.pytorch.batches import Batch, BatchSource, Inputs
+from flobc.learning.frameworks.pytorch.batches import Batch, Inputs
 from flobc.learning.frameworks.pytorch.dataset_batches import DatasetBatches, is_repeatable
-from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule
-from flobc.learning.frameworks.pytorch.machine_errors import raise_if_machine_error
+from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule, digest_vector
+from flobc.learning.frameworks.pytorch.model_errors import raise_if_machine_error
 from flobc.learning.frameworks.pytorch.model_factory import view_as_floats
-from flobc.learning.frameworks.pytorch.model_probe import ModelTraits
 from flobc.learning.frameworks.pytorch.nested_labels import require_tensor
 from flobc.learning.frameworks.pytorch.objectives import Objective
+from flobc.learning.frameworks.pytorch.probed_model import ProbedModel
 from flobc.learning.privacy.dp_sgd import STEPS
 from flobc.learning.task_api.stopping import should_stop
-from flobc.learning.task_api.task import DatasetExamples, Examples, ModelInfo, Vector, describe_features
+from flobc.learning.task_api.task import DatasetExamples, Examples, Vector, describe_features
 
 _NUMBERS_PER_PART = 1 << 24
 """How many numbers the gradients and activations of one part have at most, unless a single example has more."""
@@ -44,29 +43,19 @@ _HALF_TOLERANCE = 0.1
 IterateGradients = Callable[[Vector, Examples], Iterator[npt.NDArray[np.float32]]]
 
 
-@dataclass(frozen=True)
 class PerSampleGradients:
     """Computes the gradients of single examples for a task.
 
     The module is in evaluation mode. So dropout is off, because it would only add more noise.
-
-    Attributes:
-        name: The task's name, for messages.
-        info: The model's tensors.
-        traits: How the model behaves, which decides whether ``vmap`` can compute it.
-        objective: The loss.
-        load_replica: Returns this thread's module, loaded with a vector.
-        open_batches: Turns examples into batches for a device and a dtype.
-        part_sizes: The task's cache of how many examples ``vmap`` gets at once, by the shape of their features.
     """
 
-    name: str
-    info: ModelInfo
-    traits: ModelTraits
-    objective: Objective
-    load_replica: Callable[[Vector, Examples], FlatModule]
-    open_batches: Callable[[Examples, torch.device, torch.dtype], BatchSource]
-    part_sizes: dict[str, int]
+    def __init__(self, model: ProbedModel) -> None:
+        self._model = model
+        self._name = model.task.name
+        self._traits = model.traits
+        self._objective = model.objective
+        self._tensor_names = [tensor.name for tensor, _, _ in model.info.layout]
+        self._part_sizes: dict[str, int] = {}  # how many examples ``vmap`` gets at once, by the shape of their features
 
     def validate(self, few: Examples, build_vector: Callable[[], Vector], iterate: IterateGradients) -> None:
         """Check that the task treats each example by itself.
@@ -83,8 +72,8 @@ class PerSampleGradients:
 
         try:
             vector = build_vector()
-            replica = self.load_replica(vector, few)
-            source = self.open_batches(few, replica.flat.device, replica.dtype)
+            replica = self._model.load_replica(vector)
+            source = self._model.open(few, replica)
             gradients = iterate(vector, few)
             if isinstance(source, DatasetBatches):  # with the same fixed transforms as the batch
                 gradients = (
@@ -95,41 +84,41 @@ class PerSampleGradients:
             batch = next(source.split(len(few)))
             # A batch gets other random numbers than its single examples, so their gradients cannot be compared.
             batch_gradient = (
-                None if self.traits.draws_evaluation else _to_array(self._differentiate(replica, vector, batch))[0]
+                None if self._traits.draws_evaluation else _to_array(self._differentiate(replica, vector, batch))[0]
             )
         except (DataError, RuntimeError, ValueError, TypeError, IndexError) as error:
-            raise_if_machine_error(self.name, error)
+            raise_if_machine_error(self._name, error)
             raise UsageError(
-                f"{self.name} cannot train with differential privacy, because its model or loss fails on a batch of "
+                f"{self._name} cannot train with differential privacy, because its model or loss fails on a batch of "
                 f"one example ({describe_origin(error)}). Let it treat each example by itself."
             ) from error
 
         tolerance = _HALF_TOLERANCE if replica.dtype.itemsize < 4 else _TOLERANCE
         if not _is_separable(example_gradients, batch_gradient, tolerance):
             raise UsageError(
-                f"{self.name} cannot train with differential privacy, because the gradients of single examples vanish "
+                f"{self._name} cannot train with differential privacy, because the gradients of single examples vanish "
                 "or do not add up to that of their batch. Its loss or model probably compares examples, as Cox's and "
                 "contrastive losses do; use one that treats each example by itself."
             )
 
     def _validate_no_leak(self, few: Examples) -> None:
         """Refuse the ways in which an example could affect an update besides through its own gradient."""
-        if self.traits.moving:
+        if self._traits.moving:
             raise UsageError(
-                f"{self.name} cannot train with differential privacy, because its model writes to the tensor "
-                f"{min(self.traits.moving)}, which would reveal examples without noise. Remove that from the model."
+                f"{self._name} cannot train with differential privacy, because its model writes to the tensor "
+                f"{min(self._traits.moving)}, which would reveal examples without noise. Remove that from the model."
             )
         if not isinstance(few, DatasetExamples):
             return
 
         if few.weights is not None:
             raise UsageError(
-                f"{self.name} cannot train with differential privacy and a weighted sampler, because the guarantee "
+                f"{self._name} cannot train with differential privacy and a weighted sampler, because the guarantee "
                 "needs the same chance for every example; leave out the sampler."
             )
         if not is_repeatable(few):
             raise UsageError(
-                f"{self.name} cannot train with differential privacy, because its dataset draws from a generator that "
+                f"{self._name} cannot train with differential privacy, because its dataset draws from a generator that "
                 "FLoBC cannot seed, so one example could change the transforms of all others. Make the generator an "
                 "attribute of the dataset, or use the default torch or NumPy generator."
             )
@@ -151,29 +140,28 @@ class PerSampleGradients:
         return np.zeros(len(vector), np.int64) if total is None else total.cpu().numpy()
 
     def _iterate_on_device(self, vector: Vector, examples: Examples) -> Iterator[Tensor]:
-        replica = self.load_replica(vector, examples)
+        replica = self._model.load_replica(vector)
         start = vector if replica.flat.is_cpu else replica.flat.clone()  # upload the model once, not for each example
-        source = self.open_batches(examples, replica.flat.device, replica.dtype)
-        draws_random_numbers = self.traits.draws_evaluation
+        source = self._model.open(examples, replica)
+        draws_random_numbers = self._traits.draws_evaluation
         if isinstance(source, DatasetBatches):
-            for example, seed in source.iterate_alone(hashlib.sha256(vector.tobytes()).digest()):
+            for example, seed in source.iterate_alone(digest_vector(vector)):
                 yield self._differentiate(replica, start, example, seed, draws=draws_random_numbers)
             return
 
         shape = describe_features(examples.features)
-        if shape not in self.part_sizes:
-            is_pure = self.traits.is_function(training=False)
-            self.part_sizes[shape] = self._choose_part_size(replica, next(source.split(1))) if is_pure else 0
+        if shape not in self._part_sizes:
+            is_pure = self._traits.is_function(training=False)
+            self._part_sizes[shape] = self._choose_part_size(replica, next(source.split(1))) if is_pure else 0
 
         # A part size of 0 means that vmap cannot compute this model.
-        if self.part_sizes[shape]:
-            names = self._list_names()
-            for part in source.split(self.part_sizes[shape]):
-                yield _compute_gradients(replica.module.eval(), names, self.objective, part)
+        if self._part_sizes[shape]:
+            for part in source.split(self._part_sizes[shape]):
+                yield _compute_gradients(replica.module.eval(), self._tensor_names, self._objective, part)
             return
 
         # Compute the examples one by one, each with a seed that depends only on the model and this example.
-        model_digest = hashlib.sha256(vector.tobytes()).digest()
+        model_digest = digest_vector(vector)
         for row, example in enumerate(source.split(1)):
             digest = hashlib.sha256(model_digest + examples[row : row + 1].digest().encode()).digest()
             yield self._differentiate(replica, start, example, int.from_bytes(digest[:8]), draws=draws_random_numbers)
@@ -184,11 +172,11 @@ class PerSampleGradients:
         try:
             with warnings.catch_warnings():
                 warnings.filterwarnings("ignore", "There is a performance drop")
-                _compute_gradients(module, self._list_names(), self.objective, example)
+                _compute_gradients(module, self._tensor_names, self._objective, example)
         except Exception:  # vmap raises many kinds of errors; a fault of the model itself occurs again in the loop
             return 0
 
-        activations = _count_activations(module, self.objective, example)
+        activations = _count_activations(module, self._objective, example)
         return max(1, _NUMBERS_PER_PART // (len(replica.flat) + activations))
 
     def _differentiate(
@@ -198,7 +186,7 @@ class PerSampleGradients:
         replica.restore(vector, seed)
         module = _set_differentiable_eval(replica.module)
         with replica.seeded(seed, draws or replica.recomputes), replica.drawing():
-            loss = self.objective.loss(batch.feed(module, self.objective.feeds_labels), batch.labels)
+            loss = self._objective.loss(batch.feed(module, self._objective.feeds_labels), batch.labels)
             if not loss.requires_grad:
                 return torch.zeros_like(replica.flat)[None]
             replica.differentiate(loss)
@@ -206,9 +194,6 @@ class PerSampleGradients:
         with torch.no_grad():
             replica.collect()
         return replica.gradient[None].clone()
-
-    def _list_names(self) -> list[str]:
-        return [tensor.name for tensor, _, _ in self.info.layout]
 
 
 def clip_to_integers(gradients: Tensor, scale: float) -> Tensor:

@@ -7,6 +7,7 @@ from fnmatch import fnmatchcase
 import numpy as np
 
 from flobc.errors import DataError, UsageError
+from flobc.learning.frameworks.pytorch.model_errors import explaining_errors
 from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.task_api.task import Evaluation, Examples, ModelInfo, TrainResult, TrainSettings, Vector
 
@@ -54,15 +55,9 @@ class PersonalizedTask(TorchTask):
 
     local_layers: Sequence[str] = field(kw_only=True)
 
-    def model_info(self) -> ModelInfo:
-        """Return the module's tensors, the local ones included.
-
-        Raises:
-            UsageError: A name in ``local_layers`` matches no tensor, or no trained tensor is shared.
-        """
-        info = super().model_info()
-        if not hasattr(self, "_places"):
-            self._places = self._find_places(info)
+    def complete_model_info(self, info: ModelInfo) -> ModelInfo:
+        """Find the local layers among the module's tensors."""
+        self._places = self._find_places(info)
         return info
 
     def _find_places(self, info: ModelInfo) -> dict[str, tuple[slice, tuple[int, ...]]]:
@@ -87,31 +82,14 @@ class PersonalizedTask(TorchTask):
         return places
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
-        """Train like a trainer in its first round, whose local layers are still the chain's.
-
-        Args:
-            vector: The model to start from, float32 of shape (D,).
-            examples: The trainer's shard.
-            settings: How long to train, and with which optimizer.
-            seed: The source of all random numbers.
-
-        Returns:
-            The trained model, with the local layers of ``vector``.
-        """
+        """Train like a trainer in its first round, whose local layers are the chain's. The result keeps them."""
         result = super().train(vector, examples, settings, seed)
         return replace(result, vector=self._combine(shared=result.vector, local=vector))
 
     def train_with_state(
         self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int, state: bytes
     ) -> tuple[TrainResult, bytes]:
-        """Train with the trainer's own local layers.
-
-        Args:
-            vector: The model to start from, float32 of shape (D,).
-            examples: The trainer's shard.
-            settings: How long to train, and with which optimizer.
-            seed: The source of all random numbers.
-            state: The local layers as a safetensors file. It is empty in the first training.
+        """Train with the trainer's own local layers, which ``state`` holds as a safetensors file.
 
         Returns:
             The trained model with the local layers of ``vector``, and the trained local layers as the new state.
@@ -148,50 +126,24 @@ class PersonalizedTask(TorchTask):
         return combined
 
     def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
-        """Fit the local layers to half of the examples, and score the other half.
-
-        Args:
-            vector: The model, float32 of shape (D,).
-            examples: A validator's shard, or the test set. Fewer than four are all scored, without any fitting.
-        """
+        """Fit the local layers to half of the examples, and score the other half. Fewer than four are only scored."""
         return super().evaluate(*self._fit(vector, examples))
 
     def evaluate_with_metric(self, vector: Vector, examples: Examples, name: str) -> tuple[Evaluation, float]:
-        """Score like :meth:`evaluate`, and compute one metric on the same half.
-
-        Args:
-            vector: The model, float32 of shape (D,).
-            examples: A validator's shard, or the test set.
-            name: The metric that the genesis names.
-        """
+        """Score like :meth:`evaluate`, and compute one metric on the same half."""
         return super().evaluate_with_metric(*self._fit(vector, examples), name)
 
     def judge_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
-        """Score like :meth:`evaluate`, but let BatchNorm use the statistics of the examples.
-
-        Args:
-            vectors: The M models, float32 of shape (D,) each. Each gets its own local layers.
-            examples: A validator's shard.
-        """
-        return [self._evaluate(*self._fit(vector, examples), judged=len(examples) > 2) for vector in vectors]
+        """Score each vector like :meth:`evaluate`, but let BatchNorm use the statistics of the examples."""
+        evaluator = self.prepare_parts(examples).evaluator
+        return [evaluator.evaluate(*self._fit(vector, examples), judged=len(examples) > 2) for vector in vectors]
 
     def measure(self, vector: Vector, examples: Examples) -> dict[str, float]:
-        """Fit the local layers to half of the examples, and return ``loss`` and the task's metrics on the other half.
-
-        Args:
-            vector: The model, float32 of shape (D,).
-            examples: The test set, or a site's part of it.
-        """
+        """Fit the local layers like :meth:`evaluate`, and compute the task's metrics on the other half."""
         return super().measure(*self._fit(vector, examples))
 
     def list_advice(self, vector: Vector, test: Examples, *, is_private: bool = False) -> Sequence[str]:
-        """Fit the local layers to half of the examples, and return what is wrong with the model on the other half.
-
-        Args:
-            vector: The model, float32 of shape (D,).
-            test: The test set.
-            is_private: Whether the model was trained with differential privacy, which this task refuses.
-        """
+        """Fit the local layers like :meth:`evaluate`, and look for problems of the model on the other half."""
         return super().list_advice(*self._fit(vector, test), is_private=is_private)
 
     def _fit(self, vector: Vector, examples: Examples) -> tuple[Vector, Examples]:
@@ -203,13 +155,15 @@ class PersonalizedTask(TorchTask):
         order = np.random.default_rng(_FITTING_SEED).permutation(len(examples))
         fitting_half, scoring_half = (examples[rows] for rows in np.array_split(order, 2))
 
-        local_weight_names = [
-            tensor.name for tensor in info.tensors if tensor.kind == "train" and tensor.name in self._places
+        trainer = self.prepare_parts(fitting_half).trainer
+        local_ranges = [
+            slice(start, stop)
+            for tensor, start, stop in info.layout
+            if tensor.kind == "train" and tensor.name in self._places
         ]
-        with self._explained(fitting_half):
-            local_ranges = [self._places[name][0] for name in local_weight_names]
-            fitted_vector = self._train(vector, fitting_half, self.default_settings, _FITTING_SEED, local_ranges).vector
-        return self._combine(shared=vector, local=fitted_vector), scoring_half
+        with explaining_errors(self.name, fitting_half):
+            fitted = trainer.train_weights(vector, fitting_half, self.default_settings, _FITTING_SEED, local_ranges)
+        return self._combine(shared=vector, local=fitted.vector), scoring_half
 
     def require_gradients(self) -> None:
         """Refuse differential privacy.

@@ -6,7 +6,7 @@ three seconds in every process.
 
 from abc import ABC, abstractmethod
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import ExitStack, nullcontext
 from itertools import pairwise
 from typing import Any
@@ -19,18 +19,13 @@ from torch.optim.adamw import adamw
 from flobc.errors import UsageError
 from flobc.learning.frameworks.pytorch.batches import Batch
 from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule
-from flobc.learning.frameworks.pytorch.library_losses import GivenLoss, get_given, weigh_batch
-from flobc.learning.frameworks.pytorch.nested_labels import Labels
+from flobc.learning.frameworks.pytorch.library_losses import get_given, weigh_batch
 from flobc.learning.frameworks.pytorch.objectives import Objective
-from flobc.learning.frameworks.pytorch.predictions import count_correct
-from flobc.learning.frameworks.pytorch.single_examples import Answered, join_single_examples
 from flobc.learning.task_api.stopping import should_stop
 from flobc.learning.task_api.task import TrainSettings
 from flobc.learning.task_api.train_settings import OWN_OPTIMIZER
 
 Row = tuple[Tensor, ...]
-BatchCallback = Callable[[Any, Labels], None]
-"""A function that gets a model's output for a batch, and the labels."""
 
 
 class Optimizer(ABC):
@@ -303,45 +298,3 @@ def _split_batch(batch: Batch, size: int) -> Iterable[Batch]:
             "accumulate gradients in a training loop of your own."
         )
     return batch.split(size)
-
-
-def compute_means(
-    replica: FlatModule,
-    objective: Objective,
-    batches: Iterable[Batch],
-    training_batch: int,
-    on_batch: BatchCallback | None = None,
-) -> tuple[float, float] | None:
-    """Score a module on all batches.
-
-    Args:
-        replica: The module, in the mode in which it is scored.
-        objective: The loss, and the meaning of the outputs.
-        batches: The examples.
-        training_batch: The batch size in training. A loss that may compare examples gets this many at once.
-        on_batch: A function that is called with the outputs and labels of each batch.
-
-    Returns:
-        The mean loss and the accuracy, which is NaN if the task has none. None if no label is known.
-    """
-    outputs_and_labels: Iterable[Answered] = (
-        (batch.feed(replica.module, objective.feeds_labels), batch.labels) for batch in batches
-    )
-    if isinstance(objective.loss, GivenLoss) and objective.loss.answers is None:
-        outputs_and_labels = join_single_examples(outputs_and_labels, objective.loss, training_batch)
-
-    loss_sum = torch.zeros((), dtype=torch.float64, device=replica.flat.device)
-    answer_counts = loss_sum.new_zeros(2)  # the number of correct answers, and of all answers
-    total_weight = 0.0
-    for outputs, labels in outputs_and_labels:
-        factor, weight = weigh_batch(objective, outputs, labels)
-        if weight:
-            loss_sum += objective.loss(outputs, labels).double() * factor
-            total_weight += weight
-        answer_counts += count_correct(objective, outputs, labels).to(answer_counts.device)
-        if on_batch is not None:
-            on_batch(outputs, labels)
-
-    if not total_weight:
-        return None
-    return loss_sum.item() / total_weight, (answer_counts[0] / answer_counts[1]).item()

@@ -346,7 +346,7 @@ def test_recomputed_blocks_get_the_same_masks():
     actual = [task.train(task.initial_vector(0), examples, SETTINGS, 1) for task in tasks]
     tasks.append(TorchTask("function", RecomputesAFunction, load))
     tasks.append(TorchTask("quiet", RecomputesWithoutDrawing, load))
-    assert [task._find_traits(examples).recomputes for task in tasks] == [True, False, True, True]
+    assert [task.prepare_parts(examples).model.traits.recomputes for task in tasks] == [True, False, True, True]
     assert np.allclose(actual[0].vector, actual[1].vector, atol=1e-6)
 
 
@@ -517,9 +517,11 @@ def test_frozen_tensors_are_shared_by_all_threads():
     task = TorchTask("frozen", build, load)
     start = task.initial_vector(0)
     examples = build_examples()
-    here = task._replica(start, examples, 0).module
+    here = task.prepare_parts(examples).model.load_replica(start).module
     there = []
-    thread = threading.Thread(target=lambda: there.append(task._replica(start, examples, 0).module))
+    thread = threading.Thread(
+        target=lambda: there.append(task.prepare_parts(examples).model.load_replica(start).module)
+    )
     thread.start()
     thread.join()
     assert here[0].weight.data_ptr() == there[0][0].weight.data_ptr()

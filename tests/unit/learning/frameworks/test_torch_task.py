@@ -25,7 +25,8 @@ from flobc.learning.frameworks.pytorch.determinism import (
 )
 from flobc.learning.frameworks.pytorch.device import get_device, set_device
 from flobc.learning.frameworks.pytorch.model_factory import describe_module
-from flobc.learning.frameworks.pytorch.task import Objective, TorchTask
+from flobc.learning.frameworks.pytorch.objectives import Objective
+from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.frameworks.pytorch.training import build_optimizer
 from flobc.learning.frameworks.thread_limits import limit_threads
 from flobc.learning.task_api.model_spec import build_model_spec
@@ -251,7 +252,7 @@ def test_model_info_keeps_names_shapes_and_dtypes():
 def test_vector_round_trips_through_the_module():
     task = build_task("batch_norm")
     vector = np.random.default_rng(0).standard_normal(task.model_info().size).astype(np.float32)
-    replica = task._replica(vector, build_examples(), 0)
+    replica = task.prepare_parts(build_examples()).model.load_replica(vector)
     state = replica.module.state_dict()
     for tensor, start, stop in task.model_info().layout:
         assert np.array_equal(state[tensor.name].numpy().ravel(), vector[start:stop])
@@ -304,10 +305,13 @@ def test_tied_and_frozen_tensors():
     task = TorchTask("tied", Tied, unavailable)
     kinds = {tensor.name: tensor.kind for tensor in task.model_info().tensors}
     assert kinds == {"fixed": "frozen", "first.weight": "train", "first.bias": "train", "second.bias": "train"}
-    replica = task._replica(task.initial_vector(0), build_examples(), 0)
+    replica = task.prepare_parts(build_examples()).model.load_replica(task.initial_vector(0))
     assert replica.module.first.weight is replica.module.second.weight
     other = TorchTask("tied", Tied, unavailable)
-    assert torch.equal(replica.module.fixed, other._replica(task.initial_vector(0), build_examples(), 0).module.fixed)
+    assert torch.equal(
+        replica.module.fixed,
+        other.prepare_parts(build_examples()).model.load_replica(task.initial_vector(0)).module.fixed,
+    )
 
 
 @pytest.mark.parametrize(
@@ -390,7 +394,7 @@ def test_evaluation_is_exact_over_several_batches():
     task = build_task("group_norm")
     vector = task.train(task.initial_vector(0), examples, SETTINGS, 1).vector
 
-    replica = task._replica(vector, examples, 0)
+    replica = task.prepare_parts(examples).model.load_replica(vector)
     replica.module.eval()
     with torch.no_grad():
         outputs = replica.module(torch.from_numpy(examples.features))

@@ -12,7 +12,8 @@ from torch import Tensor, nn
 
 from examples.numpy_task import task as numpy_task
 from flobc.errors import DataError, UsageError
-from flobc.learning.frameworks.pytorch.task import Objective, TorchTask
+from flobc.learning.frameworks.pytorch.objectives import Objective
+from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.frameworks.thread_limits import limit_threads
 from flobc.learning.task_api.calls import evaluate_many, prefers_many, train_many
 from flobc.learning.task_api.capabilities import BatchedTask, has_capability

@@ -1,12 +1,14 @@
-"""Recognise the errors of a device or a library, which no change of the data or the model would fix."""
+"""Explain the errors that a model raises. A fault of the data is told from one of a device or a library."""
 
 import re
 import traceback
 from collections.abc import Iterator
+from contextlib import contextmanager
 
 import torch
 
-from flobc.errors import MachineError, describe_origin
+from flobc.errors import DataError, FlobcError, MachineError, describe_origin
+from flobc.learning.task_api.task import DatasetExamples, Examples, describe_features
 
 _NO_MEMORY = re.compile(r"out of memory|can't allocate memory|ALLOC_FAILED")
 _DEVICE_ERROR = re.compile(
@@ -16,6 +18,36 @@ _DEVICE_ERROR = re.compile(
 _DATA_ERROR = "device-side assert"
 """A GPU reports an index out of range in this way, such as a label or a token that is too large."""
 _FETCHING_LIBRARIES = frozenset({"huggingface_hub", "kernels", "urllib", "urllib3", "httpx"})
+
+
+@contextmanager
+def explaining_errors(name: str, examples: Examples) -> Iterator[None]:
+    """Context manager around the model of the task ``name``, while it computes with ``examples``.
+
+    Raises:
+        MachineError: A library or the device has failed.
+        DataError: The model, the loss or torch raised any other error. The message describes the examples.
+    """
+    try:
+        yield
+    except FlobcError:
+        raise
+    except Exception as error:  # torch or the user's own model may raise anything
+        raise_if_machine_error(name, error)
+        raise DataError(
+            f"{name} cannot use {_describe_examples(examples)} ({describe_origin(error)}). Check that "
+            "data, model, loss and attacks fit together."
+        ) from error
+
+
+def _describe_examples(examples: Examples) -> str:
+    if isinstance(examples, DatasetExamples):
+        return repr(examples)
+    labels = examples.labels
+    return (
+        f"examples of shape {describe_features(examples.features)} with labels {labels.min()} to {labels.max()} of "
+        f"shape {labels.shape[1:]}"
+    )
 
 
 def raise_if_machine_error(name: str, error: Exception) -> None:
