@@ -24,6 +24,7 @@ from flobc.learning.frameworks.pytorch.huggingface_files import (
 )
 from flobc.learning.frameworks.pytorch.model_factory import compute_digest, has_large_base
 from flobc.learning.frameworks.pytorch.placement import gather
+from flobc.learning.frameworks.pytorch.running_statistics import STATISTICS_NAMES
 from flobc.learning.task_api.computed_tensors import (
     are_sketches_close,
     compute_sketch,
@@ -32,8 +33,6 @@ from flobc.learning.task_api.computed_tensors import (
 )
 from flobc.learning.task_api.task import ModelInfo
 from flobc.protocol.genesis import MAX_COMPUTED_BYTES, STORED_DTYPES, ComputedTensor, TensorSpec
-
-_STATISTICS = ("running_mean", "running_var")
 
 
 class Computed(NamedTuple):
@@ -69,7 +68,7 @@ def find_computed(module: nn.Module, frozen_names: list[str]) -> dict[str, Compu
     remaining_bytes = MAX_COMPUTED_BYTES
     for name, tensor in frozen.items():
         dtype = str(tensor.dtype).removeprefix("torch.")
-        is_exact = dtype not in STORED_DTYPES or id(tensor) in loaded_ids or name.endswith(_STATISTICS)
+        is_exact = dtype not in STORED_DTYPES or id(tensor) in loaded_ids or name.endswith(STATISTICS_NAMES)
         size_bytes = tensor.numel() * tensor.element_size()
         if is_exact or name in computed or size_bytes > remaining_bytes:
             continue

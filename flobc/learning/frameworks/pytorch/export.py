@@ -33,7 +33,7 @@ from flobc.learning.frameworks.pytorch.huggingface_files import (
     is_of_transformers,
     load_tokenizer,
 )
-from flobc.learning.frameworks.pytorch.model_factory import read_vector, view_as_floats
+from flobc.learning.frameworks.pytorch.model_factory import list_state, read_vector, view_as_floats
 from flobc.learning.frameworks.pytorch.output_comparison import CHECK_SEED, Behaviour, Run, move_weights, observe
 from flobc.learning.frameworks.pytorch.placement import find_device, get_local, place_module
 from flobc.learning.frameworks.pytorch.probed_model import ModulePool
@@ -67,9 +67,7 @@ def restore_module(module: nn.Module, spec: ModelSpec, vector: Vector) -> nn.Mod
     Raises:
         UsageError: A tensor does not match ``spec``. Frozen tensors are compared as CHAIN-19 says.
     """
-    module_tensors = {
-        name: value for name, value in module.state_dict(keep_vars=True).items() if isinstance(value, Tensor)
-    }
+    module_tensors = list_state(module)
     for tensor_spec in spec.tensors:
         if tensor_spec.name.startswith(DIGEST_PREFIXES):
             continue
@@ -323,11 +321,9 @@ def _restore_weights(remembered: list[tuple[weakref.ref[Any], Tensor]]) -> None:
 
 def _store_tensors(module: nn.Module, folder: Path) -> dict[str, Tensor | Path]:
     """Return a copy of the module's state dict. A large tensor is saved in ``folder``, and replaced by its path."""
-    stored_tensors: dict[str, Any] = {
-        name: value for name, value in module.state_dict().items() if isinstance(value, Tensor)
-    }
-    for index, name in enumerate(stored_tensors):
-        tensor = get_local(stored_tensors[name]).cpu()
+    stored_tensors: dict[str, Any] = {}
+    for index, (name, value) in enumerate(list_state(module).items()):
+        tensor = get_local(value.detach()).cpu()
         if tensor.numel() > _LARGE_TENSOR:
             stored_tensors[name] = folder / str(index)
             torch.save(tensor, stored_tensors[name])

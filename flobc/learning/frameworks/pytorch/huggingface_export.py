@@ -25,6 +25,7 @@ from flobc.learning.frameworks.pytorch.determinism import own_randomness
 from flobc.learning.frameworks.pytorch.huggingface_files import (
     REVISION,
     changes_base,
+    get_base,
     has_adapter,
     import_library,
     load_checkpoint,
@@ -105,7 +106,7 @@ def save_model(
     Raises:
         UsageError: The model has several adapters, or needs ``build_first``. Its text is a part of a sentence.
     """
-    base = _get_base(module)
+    base = get_base(module)
     base_name = _name_base(base)
     with quietly():
         if has_adapter(module):
@@ -128,10 +129,6 @@ def save_model(
         options["quantization_config"] = config.quantization_config
         del config.quantization_config
     return SavedModel(directory, type(base), base_name, config, options, has_adapter(module), base_files)
-
-
-def _get_base(module: Any) -> Any:
-    return module.get_base_model() if has_adapter(module) else module
 
 
 def _name_base(base: Any) -> str:
@@ -167,7 +164,7 @@ def _save_adapter(module: Any, build_first: Callable[[], Any] | None, directory:
     # peft loads the initial adapter for this. With its own kind of initialisation, that would change the base again.
     untrained_module.active_peft_config.init_lora_weights = True
     module_copy = copy_sharing_frozen(module)
-    module_copy.active_peft_config.base_model_name_or_path = _name_base(_get_base(module)) or None
+    module_copy.active_peft_config.base_model_name_or_path = _name_base(get_base(module)) or None
     with tempfile.TemporaryDirectory() as folder:
         untrained_module.save_pretrained(folder)
         module_copy.save_pretrained(directory, path_initial_model_for_weight_conversion=folder)
@@ -175,7 +172,7 @@ def _save_adapter(module: Any, build_first: Callable[[], Any] | None, directory:
 
 def _remove_adapter(module: Any, build_first: Callable[[], Any] | None) -> Any:
     if not has_adapter(module) or module.active_peft_config.is_prompt_learning:
-        return _get_base(module)
+        return get_base(module)
     if build_first is not None and changes_base(module):
         return build_first().merge_and_unload(safe_merge=True)  # only this way leaves shared weights as they are
     return copy_sharing_frozen(module).unload()
@@ -183,7 +180,7 @@ def _remove_adapter(module: Any, build_first: Callable[[], Any] | None) -> Any:
 
 def save_files(module: Any, tokenizer: Any, directory: Path) -> None:
     """Write tokenizer and adapter configuration in a form that does not depend on the process or on earlier calls."""
-    preprocessor = _load_preprocessor(_get_base(module)) if tokenizer is None else copy.deepcopy(tokenizer)
+    preprocessor = _load_preprocessor(get_base(module)) if tokenizer is None else copy.deepcopy(tokenizer)
     if preprocessor is not None:
         _save_preprocessor(preprocessor, directory)
     if has_adapter(module) and not changes_base(module):
@@ -213,7 +210,7 @@ def _save_adapter_config(module: Any, directory: Path) -> None:
             each for each in config.modules_to_save if any(name.endswith(each) for name in layer_names)
         ]
 
-    base = _get_base(module)
+    base = get_base(module)
     config.inference_mode = True
     config.base_model_name_or_path = _name_base(base) or None
     mapping = {"base_model_class": type(base).__name__, "parent_library": type(base).__module__}

@@ -134,6 +134,11 @@ def has_adapter(module: nn.Module) -> bool:
     return "peft" in sys.modules and isinstance(module, sys.modules["peft"].PeftModel)
 
 
+def get_base(module: Any) -> Any:
+    """Return the model to which a peft model adds its adapter, or else the module itself."""
+    return module.get_base_model() if has_adapter(module) else module
+
+
 def changes_base(module: Any) -> bool:
     """Return whether the initialisation of a peft model's adapter has changed its base."""
     return str(getattr(module.active_peft_config, "init_lora_weights", "")).lower().startswith(_CHANGING_BASE)
@@ -141,8 +146,7 @@ def changes_base(module: Any) -> bool:
 
 def is_of_transformers(module: Any) -> bool:
     """Return whether a module is a transformers model, with or without an adapter."""
-    base = module.get_base_model() if has_adapter(module) else module
-    return "transformers" in sys.modules and isinstance(base, sys.modules["transformers"].PreTrainedModel)
+    return "transformers" in sys.modules and isinstance(get_base(module), sys.modules["transformers"].PreTrainedModel)
 
 
 def takes_probe_inputs(module: Any) -> bool:

@@ -240,6 +240,11 @@ def _can_share_frozen_base(module: nn.Module) -> bool:
     return True
 
 
+def list_state(module: nn.Module) -> dict[str, Tensor]:
+    """Return the module's own tensors by their names in its state dict, without its extra state of other types."""
+    return {name: value for name, value in module.state_dict(keep_vars=True).items() if isinstance(value, Tensor)}
+
+
 def describe_module(module: nn.Module, moving: Collection[str] = ()) -> ModelInfo:
     """List the tensors of ``module`` in the order of its state dict; a tied tensor is listed once.
 
@@ -256,8 +261,8 @@ def describe_module(module: nn.Module, moving: Collection[str] = ()) -> ModelInf
 
     seen_ids: set[int] = set()
     tensors = []
-    for name, tensor in module.state_dict(keep_vars=True).items():
-        if not isinstance(tensor, Tensor) or id(tensor) in seen_ids:  # extra state may be anything
+    for name, tensor in list_state(module).items():
+        if id(tensor) in seen_ids:
             continue
         seen_ids.add(id(tensor))
 

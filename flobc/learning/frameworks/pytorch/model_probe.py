@@ -14,7 +14,7 @@ from flobc.learning.frameworks.pytorch.determinism import (
     own_randomness,
 )
 from flobc.learning.frameworks.pytorch.device import get_device
-from flobc.learning.frameworks.pytorch.model_factory import ModuleState, compute_digest
+from flobc.learning.frameworks.pytorch.model_factory import ModuleState, compute_digest, list_state
 from flobc.learning.frameworks.pytorch.placement import get_local, list_devices, list_sharded
 from flobc.learning.frameworks.pytorch.running_statistics import list_statistics
 from flobc.learning.task_api.task import Examples
@@ -162,7 +162,7 @@ def list_candidates(module: nn.Module) -> dict[str, Tensor]:
     statistics = list_statistics(module)
     return {
         name: tensor
-        for name, tensor in _list_state(module).items()
+        for name, tensor in list_state(module).items()
         if not _is_integral(tensor) and not tensor.requires_grad and name not in statistics
     }
 
@@ -173,15 +173,11 @@ def list_marks(module: nn.Module) -> dict[str, Tensor]:
     BatchNorm's counter is left out, because it affects no result unless ``momentum`` is None.
     """
     marks = {}
-    for name, tensor in _list_state(module).items():
+    for name, tensor in list_state(module).items():
         is_quantized_weight = isinstance(tensor, nn.Parameter) and tensor.dim() > 1
         if _is_integral(tensor) and not is_quantized_weight and name.rpartition(".")[2] != "num_batches_tracked":
             marks[name] = tensor
     return marks
-
-
-def _list_state(module: nn.Module) -> dict[str, Tensor]:
-    return {name: value for name, value in module.state_dict(keep_vars=True).items() if isinstance(value, Tensor)}
 
 
 def _is_integral(tensor: Tensor) -> bool:

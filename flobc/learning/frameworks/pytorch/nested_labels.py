@@ -79,8 +79,12 @@ def combine_tensors(values: Sequence[Any], combine: Callable[[list[Tensor]], Ten
         return type(first)({name: combine_tensors([value[name] for value in values], combine) for name in first})
     if all(isinstance(item, str) for item in first):  # such as the ids of the examples
         return _join(values, is_listed=True)
-    parts = [combine_tensors(each, combine) for each in zip(*values, strict=True)]
-    return type(first)(*parts) if hasattr(first, "_fields") else type(first)(parts)
+    return rebuild_sequence(first, [combine_tensors(each, combine) for each in zip(*values, strict=True)])
+
+
+def rebuild_sequence(original: Any, items: list[Any]) -> Any:
+    """Return the items as a list, tuple or named tuple of the same type as ``original``."""
+    return type(original)(*items) if hasattr(original, "_fields") else type(original)(items)
 
 
 def map_tensors(value: Any, change: Callable[[Tensor], Tensor]) -> Any:
@@ -90,8 +94,7 @@ def map_tensors(value: Any, change: Callable[[Tensor], Tensor]) -> Any:
     if isinstance(value, Mapping):
         return {name: map_tensors(each, change) for name, each in value.items()}
     if isinstance(value, list | tuple):
-        changed = [map_tensors(each, change) for each in value]
-        return type(value)(*changed) if hasattr(value, "_fields") else type(value)(changed)
+        return rebuild_sequence(value, [map_tensors(each, change) for each in value])
     return value.apply(change) if hasattr(value, "apply") else value  # the graphs of PyTorch Geometric
 
 
@@ -104,9 +107,7 @@ def move_tensors(value: Any, device: torch.device) -> Any:
     if isinstance(value, Mapping):
         return {name: move_tensors(part, device) for name, part in value.items()}
     if isinstance(value, list | tuple):
-        parts = [move_tensors(part, device) for part in value]
-        is_named_tuple = hasattr(value, "_fields")
-        return type(value)(*parts) if is_named_tuple else type(value)(parts)
+        return rebuild_sequence(value, [move_tensors(part, device) for part in value])
 
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         moved = copy.copy(value)

@@ -12,7 +12,7 @@ import torch
 from torch import Tensor, nn
 
 from flobc.learning.frameworks.pytorch.determinism import own_randomness
-from flobc.learning.frameworks.pytorch.model_factory import ModuleState, compute_digest, view_as_floats
+from flobc.learning.frameworks.pytorch.model_factory import ModuleState, compute_digest, list_state, view_as_floats
 from flobc.learning.task_api.capabilities import REHEARSAL_MOVE
 from flobc.learning.task_api.model_constants import digest_numbers
 
@@ -103,7 +103,7 @@ def _as_array(value: Any, with_floats: bool) -> npt.NDArray[Any] | None:
 
 def observe(module: nn.Module, run: Run) -> Behaviour:
     """Run a module in evaluation mode with fixed random numbers, and return its outputs and its constants."""
-    state_tensors = [tensor for tensor in module.state_dict(keep_vars=True).values() if isinstance(tensor, Tensor)]
+    state_tensors = list_state(module).values()
     constants = list_constants(module)
 
     ModuleState(module, state_tensors).seed_generators(CHECK_SEED)

@@ -4,7 +4,7 @@ from typing import Any
 
 from torch import nn
 
-_STATISTICS_NAMES = ("running_mean", "running_var")
+STATISTICS_NAMES = ("running_mean", "running_var")
 
 
 def freeze_statistics[Module: nn.Module](module: Module) -> Module:
@@ -29,7 +29,7 @@ def freeze_statistics[Module: nn.Module](module: Module) -> Module:
         >>> layer(torch.tensor([[4.0], [6.0]])).round().tolist(), layer.running_mean.tolist()
         ([[4.0], [6.0]], [0.0])
     """
-    layers: list[Any] = [layer for layer in module.modules() if getattr(layer, _STATISTICS_NAMES[0], None) is not None]
+    layers: list[Any] = [layer for layer in module.modules() if getattr(layer, STATISTICS_NAMES[0], None) is not None]
     for layer in layers:
         if not isinstance(layer, nn.InstanceNorm1d | nn.InstanceNorm2d | nn.InstanceNorm3d):
             layer.track_running_stats = False
@@ -46,7 +46,7 @@ def list_statistics(module: nn.Module) -> set[str]:
     """Return the names in the state dict of the running statistics that are not frozen."""
     names = set()
     for path, layer in module.named_modules(remove_duplicate=False):
-        for key in _STATISTICS_NAMES:
+        for key in STATISTICS_NAMES:
             if getattr(layer, "track_running_stats", True) and getattr(layer, key, None) is not None:
                 names.add(f"{path}.{key}".removeprefix("."))
     return names

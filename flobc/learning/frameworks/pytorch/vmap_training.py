@@ -8,7 +8,7 @@ detects these models, and their copies are computed one by one.
 """
 
 import warnings
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 
@@ -23,7 +23,7 @@ from flobc.learning.frameworks.pytorch.determinism import build_generator
 from flobc.learning.frameworks.pytorch.library_losses import weigh_batch
 from flobc.learning.frameworks.pytorch.linear_sgd import LinearSgd
 from flobc.learning.frameworks.pytorch.nested_labels import require_tensor
-from flobc.learning.frameworks.pytorch.objectives import Objective, compute_stack_losses, fits_stack
+from flobc.learning.frameworks.pytorch.objectives import Measure, Objective, compute_stack_losses, fits_stack
 from flobc.learning.frameworks.pytorch.predictions import count_correct
 from flobc.learning.frameworks.pytorch.training import Optimizer, build_optimizer
 from flobc.learning.task_api.stopping import should_stop
@@ -37,7 +37,6 @@ _TRIAL_TOLERANCE = 1e-3
 # and the result is right. A context manager would not do here, because all threads share the filters.
 warnings.filterwarnings("ignore", "There is a performance drop because we have not yet implemented the batching rule")
 
-Loss = Callable[[Tensor, Tensor], Tensor]
 Rows = npt.NDArray[np.int64]
 
 
@@ -72,7 +71,7 @@ class BatchedModel:
         examples: Sequence[Examples],
         settings: TrainSettings,
         seeds: Sequence[int],
-        loss: Loss,
+        loss: Measure,
         *,
         is_linear_sgd: bool = False,
     ) -> list[TrainResult] | None:
@@ -113,7 +112,7 @@ class BatchedModel:
         return [results[index] for index in range(len(order))]
 
     def _run_linear_sgd(
-        self, stack: Tensor, shards: Sequence[Shard], loss: Loss, rate: float
+        self, stack: Tensor, shards: Sequence[Shard], loss: Measure, rate: float
     ) -> tuple[list[float], int]:
         """Train each row of a stack of perceptrons in place with plain SGD.
 
@@ -143,7 +142,7 @@ class BatchedModel:
                 break
         return (loss_sums / torch.from_numpy(pool.seen).to(loss_sums)).tolist(), step + 1
 
-    def is_perceptron(self, examples: Examples, loss: Loss) -> bool:
+    def is_perceptron(self, examples: Examples, loss: Measure) -> bool:
         """Return whether all weights serve only in linear layers, as ``LinearSgd`` requires."""
         names = [tensor.name for tensor, _, _ in self._info.layout]
         return self._linear_sgd.fits(names, *_unpack(self._load(examples)), loss)
@@ -211,7 +210,12 @@ class BatchedModel:
         return torch.column_stack([loss_sums, torch.full_like(loss_sums, weight), answer_counts])
 
     def compute_gradients(
-        self, weights: Mapping[str, Tensor], features: Tensor, labels: Tensor, loss: Loss, tensors: Mapping[str, Tensor]
+        self,
+        weights: Mapping[str, Tensor],
+        features: Tensor,
+        labels: Tensor,
+        loss: Measure,
+        tensors: Mapping[str, Tensor],
     ) -> Tensor:
         """Compute the loss and the gradient of each of M models on its own batch.
 
@@ -236,7 +240,7 @@ class BatchedModel:
             tensors[name].copy_(gradient)
         return losses.detach()
 
-    def can_train(self, vector: Vector, examples: Examples, loss: Loss) -> bool:
+    def can_train(self, vector: Vector, examples: Examples, loss: Measure) -> bool:
         """Return whether one pass over two models gives the same results as two separate passes.
 
         The answer is always no for models with running statistics, because these do not follow from the weights. It is
@@ -301,7 +305,7 @@ class BatchedRun:
     first rows. Models with the same number of steps share an optimizer.
     """
 
-    def __init__(self, model: BatchedModel, loss: Loss, stack: Tensor, settings: TrainSettings) -> None:
+    def __init__(self, model: BatchedModel, loss: Measure, stack: Tensor, settings: TrainSettings) -> None:
         self._model = model
         self._loss_function = loss
         self._settings = settings

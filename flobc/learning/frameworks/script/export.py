@@ -17,16 +17,17 @@ from flobc.learning.frameworks.pytorch.export import encode_state
 from flobc.learning.frameworks.pytorch.huggingface_export import check_folder, digest_files, save_files, save_model
 from flobc.learning.frameworks.pytorch.huggingface_files import (
     build_probe_inputs,
+    get_base,
     has_adapter,
     is_of_transformers,
     takes_probe_inputs,
 )
 from flobc.learning.frameworks.pytorch.output_comparison import HALF_TOLERANCE, Behaviour, has_low_precision, observe
-from flobc.learning.frameworks.pytorch.placement import is_distributed
+from flobc.learning.frameworks.pytorch.placement import find_device, is_distributed
 from flobc.learning.frameworks.script.batches import move_batch
 from flobc.learning.frameworks.script.keras_models import KerasModule
 from flobc.learning.frameworks.script.messages import MODEL_FILE
-from flobc.learning.frameworks.script.seeded_outputs import ValidationStep, build_seeded_batch
+from flobc.learning.frameworks.script.seeded_outputs import ValidationStep, build_seeded_batch, call_forward
 from flobc.learning.frameworks.script.weights import Weights, unwrap
 
 _MAX_PROBLEM_LENGTH = 240
@@ -80,7 +81,7 @@ class Export:
         problem = ""
         try:
             inputs = self._choose_inputs()
-            expected = observe(nn.Module(), lambda _: self._run(inputs))
+            expected = observe(nn.Module(), lambda _: call_forward(self._module, inputs))
         except Exception as error:  # the model's library may raise anything
             problem = f"it cannot be checked, because {_describe_problem(error)}"
 
@@ -112,17 +113,12 @@ class Export:
         Returns:
             What went wrong, as a part of a sentence. It is empty if nothing did.
         """
-
-        def run_loaded(loaded: Any) -> Any:
-            device = next(loaded.parameters()).device
-            return loaded(**move_batch(inputs, device))
-
         if self._is_sharded or has_low_precision(module):
             expected = replace(expected, tolerance=HALF_TOLERANCE)  # FSDP2 may compute in 16 bits
 
         try:
             saved = save_model(module, directory, self._tokenizer)
-            check_folder(saved, run_loaded, expected)
+            check_folder(saved, lambda loaded: loaded(**move_batch(inputs, find_device(loaded))), expected)
         except Exception as error:  # the model's library may raise anything
             return _describe_problem(error)
         return ""
@@ -160,12 +156,6 @@ class Export:
         if difference := expected.describe_difference(observe_model(model_copy)):
             raise UsageError(f"if Keras builds it from its get_config, {difference}")
 
-    def _run(self, inputs: Mapping[str, Any]) -> Any:
-        module = self._module
-        moved = move_batch(inputs, next(module.parameters()).device)
-        # The class's method lacks the mixed precision that accelerate adds to an object. FSDP2 needs its hooks.
-        return module(**moved) if self._is_sharded else type(module).forward(module, **moved)
-
     def _choose_inputs(self) -> Mapping[str, Any]:
         """Return random texts or images, or else the first validation batch."""
         if takes_probe_inputs(self._module):
@@ -186,7 +176,7 @@ class Export:
     def _build_empty(self) -> Any:
         """Return a new model of the same architecture, without FSDP2 and without values. FSDP2 cannot be copied."""
         module = self._module
-        pretrained_base = module.get_base_model() if has_adapter(module) else module
+        pretrained_base = get_base(module)
         fsdp_class = sys.modules["torch.distributed.fsdp"].FSDPModule
         model_class = next(parent for parent in type(pretrained_base).__mro__ if not issubclass(parent, fsdp_class))
 

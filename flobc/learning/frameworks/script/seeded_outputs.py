@@ -24,12 +24,13 @@ from flobc.learning.frameworks.pytorch.determinism import own_randomness
 from flobc.learning.frameworks.pytorch.huggingface_files import build_probe_inputs
 from flobc.learning.frameworks.pytorch.model_factory import is_of_keras
 from flobc.learning.frameworks.pytorch.model_probe import list_marks
+from flobc.learning.frameworks.pytorch.nested_labels import rebuild_sequence
 from flobc.learning.frameworks.pytorch.output_comparison import (
     has_low_precision,
     is_torchmetrics_metric,
     iterate_output_tensors,
 )
-from flobc.learning.frameworks.pytorch.placement import is_distributed
+from flobc.learning.frameworks.pytorch.placement import find_device, is_distributed
 from flobc.learning.frameworks.script.batches import count_batch, move_batch
 from flobc.learning.frameworks.script.keras_models import KerasModule, name_layers
 from flobc.learning.task_api.model_constants import NUM_SUMS, digest_text, encode_outputs
@@ -124,16 +125,13 @@ def list_probe_outputs(module: Any) -> SeededOutputs:
     """
     if has_low_precision(module):
         return SeededOutputs({}, "the model has weights of 16 bits or fewer, which each device rounds differently")
-    if any(map(is_distributed, module.parameters())):  # FSDP2 needs the hooks that ``run`` leaves out
+    if any(map(is_distributed, module.parameters())):  # FSDP2 may compute in 16 bits too
         return SeededOutputs({}, "the model is sharded")
 
     sums_by_run: list[Sums] = []
 
     def run(_batch: None) -> None:
-        inputs = move_batch(build_probe_inputs(module), next(module.parameters()).device)
-        # The class's method lacks the mixed precision that accelerate adds to an object.
-        outputs = type(module).forward(module, **inputs)
-        first_output = next(iterate_output_tensors(outputs))
+        first_output = next(iterate_output_tensors(call_forward(module, build_probe_inputs(module))))
         sums_by_run.append(_compute_sums([first_output.detach().reshape(-1)]))
 
     # The model is random if another seed changes its outputs.
@@ -146,6 +144,14 @@ def list_probe_outputs(module: Any) -> SeededOutputs:
 
     name, value = encode_outputs(_WHOLE_MODEL, module.main_input_name, sums_by_run[0])
     return SeededOutputs({name: value}, problem="")
+
+
+def call_forward(module: nn.Module, inputs: Mapping[str, Any]) -> Any:
+    """Return a transformers model's outputs for inputs on any device, without accelerate's mixed precision."""
+    moved_inputs = move_batch(inputs, find_device(module))
+    if any(map(is_distributed, module.parameters())):  # FSDP2 needs its hooks
+        return module(**moved_inputs)
+    return type(module).forward(module, **moved_inputs)  # accelerate replaces only the object's method
 
 
 def initialise_layers(module: nn.Module, step: ValidationStep) -> list[str]:
@@ -200,10 +206,7 @@ def build_seeded_batch(batch: Any, seed: int = _SEED) -> tuple[Any, str]:
             isinstance(item, str | Mapping) for item in sequence
         )
         originals = [sequence[0]] * _NUM_EXAMPLES if has_item_per_example else sequence
-        items = [replace(item) for item in originals]
-
-        is_named_tuple = hasattr(sequence, "_fields")
-        return type(sequence)(*items) if is_named_tuple else type(sequence)(items)
+        return rebuild_sequence(sequence, [replace(item) for item in originals])
 
     def replace(part: Any) -> Any:
         if isinstance(part, MutableMapping):
