@@ -116,11 +116,6 @@ class DataTask(TorchTask):
         self._class_weights: tuple[float, ...] = ()
         self.notes: tuple[str, ...] = ()
 
-    @property
-    def has_own_loop(self) -> bool:
-        """False for all these models. To ask the module, the data would have to be loaded."""
-        return False
-
     def suggest_settings(self, trainers: int) -> Suggestions:
         """Return the settings that suit the model."""
         options = self.options

@@ -20,7 +20,7 @@ from torch.func import functional_call, grad, vmap
 from torch.overrides import TorchFunctionMode
 
 from flobc.errors import DataError, UsageError, describe_origin
-from flobc.learning.frameworks.pytorch.batches import Batch, Inputs
+from flobc.learning.frameworks.pytorch.batches import Batch
 from flobc.learning.frameworks.pytorch.dataset_batches import DatasetBatches, is_repeatable
 from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule, digest_vector
 from flobc.learning.frameworks.pytorch.model_errors import raise_if_machine_error
@@ -293,31 +293,19 @@ def _is_separable(
     return bool(np.linalg.norm(residual) <= tolerance * scale)
 
 
-def _read_weights(module: nn.Module, names: list[str]) -> dict[str, Tensor]:
-    state = module.state_dict(keep_vars=True)
-    return {name: state[name].detach() for name in names}
-
-
-def _compute_loss(
-    module: nn.Module, objective: Objective, weights: dict[str, Tensor], inputs: Inputs, labels: Tensor
-) -> Tensor:
-    label_kwargs = {"labels": labels} if objective.feeds_labels else {}
-    if isinstance(inputs, dict):
-        return objective.loss(functional_call(module, weights, (), label_kwargs | inputs), labels)
-    return objective.loss(functional_call(module, weights, (inputs,), label_kwargs), labels)
-
-
 def _compute_gradients(module: nn.Module, names: list[str], objective: Objective, batch: Batch) -> Tensor:
     """Return the gradients of the tensors ``names``, one row per example: (N, D)."""
 
     def compute_loss(weights: dict[str, Tensor], inputs: Any, labels: Tensor) -> Tensor:
         # The model gets a batch of one example, so no example can affect another one.
-        batch_of_one = (
-            {name: value[None] for name, value in inputs.items()} if isinstance(inputs, dict) else inputs[None]
-        )
-        return _compute_loss(module, objective, weights, batch_of_one, labels[None])
+        label_kwargs = {"labels": labels[None]} if objective.feeds_labels else {}
+        if isinstance(inputs, dict):
+            named_inputs = {name: value[None] for name, value in inputs.items()}
+            return objective.loss(functional_call(module, weights, (), label_kwargs | named_inputs), labels[None])
+        return objective.loss(functional_call(module, weights, (inputs[None],), label_kwargs), labels[None])
 
-    labels = require_tensor(batch.labels)
-    gradients = vmap(grad(compute_loss), in_dims=(None, 0, 0))(_read_weights(module, names), batch.inputs, labels)
+    state = module.state_dict(keep_vars=True)
+    weights = {name: state[name].detach() for name in names}
+    gradients = vmap(grad(compute_loss), in_dims=(None, 0, 0))(weights, batch.inputs, require_tensor(batch.labels))
     rows = [view_as_floats(gradients[name]).reshape(len(batch), -1).float() for name in names]
     return torch.cat(rows, dim=1)

@@ -4,6 +4,7 @@
 """
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -88,12 +89,11 @@ class ModelStacks:
     def _try_step(self, examples: Examples) -> bool:
         """Try a stack on one batch. Also record whether the model is a perceptron, which has a faster way to train."""
         batch = examples[: self._model.task.default_settings.batch_size]
-        loss = self._model.objective.loss
         with explaining_errors(self._model.task.name, batch):
             batched_model = self._get_batched_model()
-            self._is_perceptron = batched_model.is_perceptron(batch, loss)
+            self._is_perceptron = batched_model.is_perceptron(batch)
             is_faster = self._is_perceptron or _is_small(self._model.info)
-            return is_faster and batched_model.can_train(self._initial_vector(0), batch, loss)
+            return is_faster and batched_model.can_train(self._initial_vector(0), batch)
 
     def train(
         self, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]
@@ -106,18 +106,15 @@ class ModelStacks:
         # A model that can be stacked draws no random numbers, so its seed only decides the order of the batches.
         public_seeds = [get_public_seed(seed) for seed in seeds]
         return self._get_batched_model().train_many(
-            vectors, shards, settings, public_seeds, self._model.objective.loss, is_linear_sgd=is_linear_sgd
+            vectors, shards, settings, public_seeds, is_linear_sgd=is_linear_sgd
         )
 
     def evaluate(
         self, vectors: Sequence[Vector], examples: Examples, evaluate_alone: Callable[[Vector, Examples], Evaluation]
     ) -> list[Evaluation]:
         """Score all vectors in one pass. If that fails, score them one by one, now and in later calls."""
-        if self._evaluates:
-            batch_size = self._model.task.default_settings.batch_size
-            evaluations = self._get_batched_model().evaluate_many(vectors, examples, self._model.objective, batch_size)
-            if evaluations:
-                return evaluations
+        if self._evaluates and (evaluations := self._get_batched_model().evaluate_many(vectors, examples)):
+            return evaluations
 
         evaluations = [evaluate_alone(vector, examples) for vector in vectors]
         # Scoring one by one worked, so the common pass failed because of the model, not because of the examples.
@@ -127,10 +124,4 @@ class ModelStacks:
     def _get_batched_model(self) -> BatchedModel:
         from flobc.learning.frameworks.pytorch.vmap_training import BatchedModel  # noqa: PLC0415 - slow to import
 
-        model = self._model
-        return model.modules.get_own(
-            BatchedModel,
-            lambda device: BatchedModel(
-                model.modules.factory.build(seed=0), model.info, device, model.task.input_shape
-            ),
-        )
+        return self._model.modules.get_own(BatchedModel, partial(BatchedModel, self._model))

@@ -8,14 +8,15 @@ detects these models, and their copies are computed one by one.
 """
 
 import warnings
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import groupby
 
 import numpy as np
 import numpy.typing as npt
 import torch
-from torch import Tensor, nn
+from torch import Tensor
 from torch.func import functional_call, vmap
 
 from flobc.learning.frameworks.pytorch.batches import Batch, iterate_orders, load_batch, split_for_evaluation
@@ -23,11 +24,12 @@ from flobc.learning.frameworks.pytorch.determinism import build_generator
 from flobc.learning.frameworks.pytorch.library_losses import weigh_batch
 from flobc.learning.frameworks.pytorch.linear_sgd import LinearSgd
 from flobc.learning.frameworks.pytorch.nested_labels import require_tensor
-from flobc.learning.frameworks.pytorch.objectives import Measure, Objective, compute_stack_losses, fits_stack
+from flobc.learning.frameworks.pytorch.objectives import compute_stack_losses, fits_stack
 from flobc.learning.frameworks.pytorch.predictions import count_correct
+from flobc.learning.frameworks.pytorch.probed_model import ProbedModel
 from flobc.learning.frameworks.pytorch.training import Optimizer, build_optimizer
 from flobc.learning.task_api.stopping import should_stop
-from flobc.learning.task_api.task import Evaluation, Examples, ModelInfo, TrainResult, TrainSettings, Vector
+from flobc.learning.task_api.task import Evaluation, Examples, TrainResult, TrainSettings, Vector
 
 UNFIT = (RuntimeError, ValueError, TypeError, IndexError)
 """Errors that torch raises if it cannot compute a model with a stack of weights."""
@@ -38,6 +40,8 @@ _TRIAL_TOLERANCE = 1e-3
 warnings.filterwarnings("ignore", "There is a performance drop because we have not yet implemented the batching rule")
 
 Rows = npt.NDArray[np.int64]
+RowIndex = slice | Tensor
+"""Selects rows of a stack. A slice gives views, and a tensor gives copies."""
 
 
 @dataclass(frozen=True)
@@ -56,14 +60,13 @@ class BatchedModel:
     A *stack* of M models has the shape (M, D), with one vector per row.
     """
 
-    def __init__(
-        self, module: nn.Module, info: ModelInfo, device: torch.device, input_shape: tuple[int, ...] | None = None
-    ) -> None:
-        self._module = module.to(device)
+    def __init__(self, model: ProbedModel, device: torch.device) -> None:
+        self._module = model.modules.factory.build(seed=0).to(device)
         self._linear_sgd = LinearSgd(self._module)
-        self._info = info
+        self._task = model.task
+        self._info = model.info
+        self._objective = model.objective
         self._device = device
-        self._input_shape = input_shape
 
     def train_many(
         self,
@@ -71,7 +74,6 @@ class BatchedModel:
         examples: Sequence[Examples],
         settings: TrainSettings,
         seeds: Sequence[int],
-        loss: Measure,
         *,
         is_linear_sgd: bool = False,
     ) -> list[TrainResult] | None:
@@ -82,7 +84,6 @@ class BatchedModel:
             examples: The shard of each model.
             settings: How long to train, and with which optimizer.
             seeds: The seed of each model's order of batches.
-            loss: Returns the mean loss of one model's batch.
             is_linear_sgd: Whether the model ``is_perceptron``, and the settings ask for plain SGD.
 
         Returns:
@@ -97,10 +98,12 @@ class BatchedModel:
         ordered_shards = [shards[index] for index in order]
 
         try:
+            pool = _Pool(ordered_shards)
             if is_linear_sgd:
-                losses, steps = self._run_linear_sgd(stack, ordered_shards, loss, settings.learning_rate)
+                losses, steps = pool.run(partial(self._step_linear_sgd, self.split(stack), settings.learning_rate))
             else:
-                losses, steps = BatchedRun(self, loss, stack, settings).run(ordered_shards)
+                optimizer = _StackOptimizer(self, stack, ordered_shards, settings)
+                losses, steps = pool.run(optimizer.write_gradients, optimizer.step)
         except UNFIT:
             return None
 
@@ -111,53 +114,34 @@ class BatchedModel:
             results[index] = TrainResult(trained_vectors[row].copy(), len(examples[index]), losses[row], own_steps)
         return [results[index] for index in range(len(order))]
 
-    def _run_linear_sgd(
-        self, stack: Tensor, shards: Sequence[Shard], loss: Measure, rate: float
-    ) -> tuple[list[float], int]:
-        """Train each row of a stack of perceptrons in place with plain SGD.
+    def _step_linear_sgd(
+        self, weights: dict[str, Tensor], rate: float, rows: RowIndex, features: Tensor, labels: Tensor
+    ) -> Tensor:
+        """Take a step of plain SGD with some rows of a stack of perceptrons, and return their losses."""
+        is_whole_stack = isinstance(rows, slice) and len(labels) == len(next(iter(weights.values())))
+        selected_weights = weights if is_whole_stack else {name: tensor[rows] for name, tensor in weights.items()}
+        losses = self._linear_sgd.step(selected_weights, features, labels, self._objective.loss, rate)
+        if not isinstance(rows, slice):
+            for name, trained_copy in selected_weights.items():
+                weights[name][rows] = trained_copy
+        return losses
 
-        The result is that of ``BatchedRun.run``, but no stack of gradients is needed.
-        """
-        pool = _Pool(shards)
-        weights = self.split(stack)
-        loss_sums = torch.zeros(len(stack), dtype=torch.float64, device=self._device)
-
-        for step in range(len(shards[0].lengths)):
-            _, groups = pool.group(step)
-            for rows in groups:
-                row_index = _select(rows, self._device)
-                selected_weights = (
-                    weights
-                    if len(rows) == len(stack)
-                    else {name: tensor[row_index] for name, tensor in weights.items()}
-                )
-                features, labels = pool.gather(rows, step)
-                losses = self._linear_sgd.step(selected_weights, features, labels, loss, rate)
-
-                if not isinstance(row_index, slice):  # then indexing has copied the weights
-                    for name, trained_copy in selected_weights.items():
-                        weights[name][row_index] = trained_copy
-                loss_sums[row_index] += losses.double() * labels.shape[1]
-            if should_stop(step + 1):
-                break
-        return (loss_sums / torch.from_numpy(pool.seen).to(loss_sums)).tolist(), step + 1
-
-    def is_perceptron(self, examples: Examples, loss: Measure) -> bool:
+    def is_perceptron(self, examples: Examples) -> bool:
         """Return whether all weights serve only in linear layers, as ``LinearSgd`` requires."""
         names = [tensor.name for tensor, _, _ in self._info.layout]
-        return self._linear_sgd.fits(names, *_unpack(self._load(examples)), loss)
+        return self._linear_sgd.fits(names, *_unpack(self._load(examples)), self._objective.loss)
 
-    def evaluate_many(
-        self, vectors: Sequence[Vector], examples: Examples, objective: Objective, training_batch: int
-    ) -> list[Evaluation] | None:
+    def evaluate_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation] | None:
         """Score each vector, in the same batches as a single model. Return None if that is impossible in one pass."""
-        batches = split_for_evaluation(self._load(examples), self._info.total_size, training_batch)
+        batches = split_for_evaluation(
+            self._load(examples), self._info.total_size, self._task.default_settings.batch_size
+        )
         with torch.inference_mode():
             stack = self.stack(vectors)
             sums = torch.zeros(len(stack), 4, dtype=torch.float64, device=self._device)
             try:
                 for batch in batches:
-                    sums += self.evaluate(stack, *_unpack(batch), objective)
+                    sums += self._evaluate(stack, *_unpack(batch))
             except UNFIT:
                 return None
 
@@ -166,7 +150,7 @@ class BatchedModel:
         return [Evaluation(loss, accuracy, len(examples)) for loss, accuracy in means.tolist()]
 
     def _load(self, examples: Examples) -> Batch:
-        return load_batch(examples, self._device, self._input_shape)
+        return load_batch(examples, self._device, self._task.input_shape)
 
     def _build_shard(self, examples: Examples, settings: TrainSettings, seed: int) -> Shard:
         passes = list(iterate_orders(len(examples), settings, build_generator(seed)))
@@ -188,8 +172,9 @@ class BatchedModel:
         places = self._info.layout
         return {tensor.name: stack[:, start:stop].view(len(stack), *tensor.shape) for tensor, start, stop in places}
 
-    def evaluate(self, stack: Tensor, features: Tensor, labels: Tensor, objective: Objective) -> Tensor:
+    def _evaluate(self, stack: Tensor, features: Tensor, labels: Tensor) -> Tensor:
         """Return each model's summed loss, its divisor, correct answers and all answers on a shared batch: (M, 4)."""
+        objective = self._objective
         self._module.eval()
         outputs = vmap(lambda weights: functional_call(self._module, weights, (features,)))(self.split(stack))
 
@@ -210,12 +195,7 @@ class BatchedModel:
         return torch.column_stack([loss_sums, torch.full_like(loss_sums, weight), answer_counts])
 
     def compute_gradients(
-        self,
-        weights: Mapping[str, Tensor],
-        features: Tensor,
-        labels: Tensor,
-        loss: Measure,
-        tensors: Mapping[str, Tensor],
+        self, weights: Mapping[str, Tensor], features: Tensor, labels: Tensor, tensors: Mapping[str, Tensor]
     ) -> Tensor:
         """Compute the loss and the gradient of each of M models on its own batch.
 
@@ -223,7 +203,6 @@ class BatchedModel:
             weights: The models' tensors by name, of shape (M, ...) each.
             features: Each model's batch, of shape (M, B, ...).
             labels: Its labels, of shape (M, B, ...).
-            loss: Returns the mean loss of one model's batch.
             tensors: Tensors like ``weights``, to which the gradients are written.
 
         Returns:
@@ -234,13 +213,13 @@ class BatchedModel:
         outputs = vmap(lambda model_weights, batch: functional_call(self._module, model_weights, (batch,)))(
             weights, features
         )
-        losses = compute_stack_losses(loss, outputs, labels)
+        losses = compute_stack_losses(self._objective.loss, outputs, labels)
         gradients = torch.autograd.grad(losses.sum(), list(weights.values()), materialize_grads=True)
         for name, gradient in zip(weights, gradients, strict=True):
             tensors[name].copy_(gradient)
         return losses.detach()
 
-    def can_train(self, vector: Vector, examples: Examples, loss: Measure) -> bool:
+    def can_train(self, vector: Vector, examples: Examples) -> bool:
         """Return whether one pass over two models gives the same results as two separate passes.
 
         The answer is always no for models with running statistics, because these do not follow from the weights. It is
@@ -254,7 +233,7 @@ class BatchedModel:
         gradients = torch.zeros_like(stack)
         try:
             losses = self.compute_gradients(
-                self.split(stack), _repeat_twice(features), _repeat_twice(labels), loss, self.split(gradients)
+                self.split(stack), _repeat_twice(features), _repeat_twice(labels), self.split(gradients)
             )
         except UNFIT:
             return False
@@ -267,7 +246,7 @@ class BatchedModel:
             for name, view in self.split(stack).items():
                 weights[name].copy_(view[0])
         self._module.zero_grad()
-        reference_loss = loss(self._module(features), labels)
+        reference_loss = self._objective.loss(self._module(features), labels)
         reference_loss.backward()  # type: ignore[no-untyped-call]
 
         reference_gradients = [each.grad.to_dense() for each in weights.values() if each.grad is not None]
@@ -287,7 +266,7 @@ def _unpack(batch: Batch) -> tuple[Tensor, Tensor]:
     return batch.inputs, require_tensor(batch.labels)
 
 
-def _select(rows: Rows, device: torch.device) -> slice | Tensor:
+def _select(rows: Rows, device: torch.device) -> RowIndex:
     """Return an index for ascending rows. Neighbours get a slice, so that they are not copied."""
     first = int(rows[0])
     stop = int(rows[-1]) + 1
@@ -298,47 +277,32 @@ def _repeat_twice(batch: Tensor) -> Tensor:
     return batch.expand(2, *batch.shape)
 
 
-class BatchedRun:
-    """Trains a stack of models step by step. In each step, models with equally long batches share a pass.
+class _StackOptimizer:
+    """Trains a stack of models in place, with any optimizer.
 
     The models are ordered by their number of steps, longest first, so that the models still in training are always the
     first rows. Models with the same number of steps share an optimizer.
     """
 
-    def __init__(self, model: BatchedModel, loss: Measure, stack: Tensor, settings: TrainSettings) -> None:
+    def __init__(self, model: BatchedModel, stack: Tensor, shards: Sequence[Shard], settings: TrainSettings) -> None:
         self._model = model
-        self._loss_function = loss
         self._settings = settings
         self._stack = stack
         self._gradient = torch.zeros_like(stack)
         self._weights = model.split(self._stack)
         self._gradients = model.split(self._gradient)
         self._initial_stack = stack.clone() if settings.proximal_mu else None
-        self._losses = torch.zeros(len(stack), dtype=torch.float64, device=stack.device)
+        self._optimizers = list(self._build_optimizers(shards))
 
-    def run(self, shards: Sequence[Shard]) -> tuple[list[float], int]:
-        """Train each row in place on its shard, until the training is stopped. The longest shard must come first.
-
-        Returns:
-            The M mean losses, and how many steps the first row has taken.
-        """
-        optimizers = list(self._build_optimizers(shards))
-        pool = _Pool(shards)
-        for step in range(len(shards[0].lengths)):
-            num_training, groups = pool.group(step)
-            for rows in groups:
-                self._write_gradients(rows, *pool.gather(rows, step))
-
-            with torch.no_grad():
-                if self._initial_stack is not None:
-                    difference = self._stack[:num_training] - self._initial_stack[:num_training]
-                    self._gradient[:num_training].add_(difference, alpha=self._settings.proximal_mu)
-                for num_steps, optimizer in optimizers:
-                    if num_steps > step:
-                        optimizer.step()
-            if should_stop(step + 1):
-                break
-        return (self._losses / torch.from_numpy(pool.seen).to(self._losses)).tolist(), step + 1
+    def step(self, step: int, num_training: int) -> None:
+        """Take the step with this number for the first ``num_training`` models, whose gradients are written."""
+        with torch.no_grad():
+            if self._initial_stack is not None:
+                difference = self._stack[:num_training] - self._initial_stack[:num_training]
+                self._gradient[:num_training].add_(difference, alpha=self._settings.proximal_mu)
+            for num_steps, optimizer in self._optimizers:
+                if num_steps > step:
+                    optimizer.step()
 
     def _build_optimizers(self, shards: Sequence[Shard]) -> Iterator[tuple[int, Optimizer]]:
         """Yield a number of steps and an optimizer for each run of neighbouring rows with that number of steps."""
@@ -350,9 +314,8 @@ class BatchedRun:
             yield steps, build_optimizer([values], [gradients], self._settings)
             row = stop
 
-    def _write_gradients(self, rows: Rows, features: Tensor, labels: Tensor) -> None:
-        """Compute the gradients of the models in ``rows`` on their batches, store them, and add up their losses."""
-        row_index = _select(rows, self._stack.device)
+    def write_gradients(self, row_index: RowIndex, features: Tensor, labels: Tensor) -> Tensor:
+        """Compute and store the gradients of some models on their batches, and return their losses."""
         is_view = isinstance(row_index, slice)
         weights = {name: tensor[row_index] for name, tensor in self._weights.items()}
         if is_view:
@@ -360,11 +323,11 @@ class BatchedRun:
         else:
             gradients = {name: torch.empty_like(tensor) for name, tensor in weights.items()}
 
-        losses = self._model.compute_gradients(weights, features, labels, self._loss_function, gradients)
+        losses = self._model.compute_gradients(weights, features, labels, gradients)
         if not is_view:
             for name, tensor in gradients.items():
                 self._gradients[name][row_index] = tensor
-        self._losses[row_index] += losses.double() * labels.shape[1]
+        return losses
 
 
 class _Pool:
@@ -377,30 +340,53 @@ class _Pool:
         # The number of models that still train in each step.
         self._num_training: list[int] = (np.arange(num_steps.max())[:, None] < num_steps).sum(1).tolist()
 
-        self.seen = self._lengths.sum(1)
+        self._seen = self._lengths.sum(1)
         """Number of examples that each model is trained on, repetitions included."""
         # Where each batch begins in ``_order``: after those of earlier models, and the earlier ones of its own.
-        self._starts = (self.seen.cumsum() - self.seen)[:, None] + self._lengths.cumsum(1) - self._lengths
+        self._starts = (self._seen.cumsum() - self._seen)[:, None] + self._lengths.cumsum(1) - self._lengths
 
         # If a shard is not used completely, copy only the examples that are.
         used_shards = [
             _take_used(shard) if num_seen < len(shard.labels) else shard
-            for shard, num_seen in zip(shards, self.seen.tolist(), strict=True)
+            for shard, num_seen in zip(shards, self._seen.tolist(), strict=True)
         ]
         self._features = torch.cat([used_shard.features for used_shard in used_shards])
         self._labels = torch.cat([used_shard.labels for used_shard in used_shards])
 
         shard_sizes = np.array([len(used_shard.labels) for used_shard in used_shards])
         order = torch.cat([order for used_shard in used_shards for order in used_shard.orders]).numpy()
-        self._order = order + (shard_sizes.cumsum() - shard_sizes).repeat(self.seen)
+        self._order = order + (shard_sizes.cumsum() - shard_sizes).repeat(self._seen)
 
-    def group(self, step: int) -> tuple[int, list[Rows]]:
-        """Return how many models are still training, and their rows, grouped by the length of the next batch."""
-        num_training = self._num_training[step]
-        lengths = self._lengths[:num_training, step]
-        return num_training, [np.flatnonzero(lengths == length) for length in set(lengths.tolist())]
+    def run(
+        self,
+        compute: Callable[[RowIndex, Tensor, Tensor], Tensor],
+        finish_step: Callable[[int, int], None] | None = None,
+    ) -> tuple[list[float], int]:
+        """Go through the steps until the training is stopped. In each, models with equally long batches share a pass.
 
-    def gather(self, rows: Rows, step: int) -> tuple[Tensor, Tensor]:
+        Args:
+            compute: Makes such a pass. It gets the models' rows, features and labels, and returns their losses.
+            finish_step: Gets the number of each step, and how many models have taken part in it.
+
+        Returns:
+            The M mean losses, and how many steps the first row has taken.
+        """
+        device = self._features.device
+        loss_sums = torch.zeros(len(self._lengths), dtype=torch.float64, device=device)
+        for step, num_training in enumerate(self._num_training):
+            lengths = self._lengths[:num_training, step]
+            for length in set(lengths.tolist()):
+                rows = np.flatnonzero(lengths == length)
+                row_index = _select(rows, device)
+                loss_sums[row_index] += compute(row_index, *self._gather(rows, step)).double() * length
+
+            if finish_step is not None:
+                finish_step(step, num_training)
+            if should_stop(step + 1):
+                break
+        return (loss_sums / torch.from_numpy(self._seen).to(loss_sums)).tolist(), step + 1
+
+    def _gather(self, rows: Rows, step: int) -> tuple[Tensor, Tensor]:
         """Return the batches of these rows, which are equally long: features (M, B, ...) and labels (M, B, ...)."""
         shape = len(rows), int(self._lengths[rows[0], step])
         places = self._starts[rows, step][:, None] + np.arange(shape[1])

@@ -8,6 +8,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
+import cloudpickle
 import numpy as np
 import pytest
 import torch
@@ -636,3 +637,15 @@ def test_frozen_tensors_are_built_by_one_thread():
         infos.append(TorchTask("threads", build, lambda source: None).model_info())
         assert torch.get_num_threads() == threads
     assert infos[0] == infos[1]
+
+
+def test_a_copy_for_a_worker_needs_no_data_and_trains_alike():
+    task = TorchTask("lazy", lambda: nn.Sequential(nn.LazyLinear(3), nn.Dropout()), unavailable)
+    examples = build_examples()
+    vector = np.ones(21, np.float32)
+    expected = task.train(vector, examples, SETTINGS, 1).vector
+
+    worker_task = cloudpickle.loads(cloudpickle.dumps(task))
+    assert np.array_equal(worker_task.initial_vector(1), task.initial_vector(1))
+    assert np.array_equal(worker_task.train(vector, examples, SETTINGS, 1).vector, expected)
+    assert worker_task.prepare_parts(examples).model.task is worker_task

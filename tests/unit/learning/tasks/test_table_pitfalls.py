@@ -171,6 +171,17 @@ def test_class_weights_count_even_in_a_batch_of_one_class(tmp_path, text, weight
         assert next(task.iterate_gradients(undecided, examples))[0, 2 + label] == pytest.approx(-weight / 2)
 
 
+def test_balanced_class_weights_follow_the_data_that_was_loaded_last(tmp_path):
+    task = load_rare(tmp_path, "&class_weight=balanced")
+    undecided = np.zeros(4, np.float32)
+    died = Examples(np.zeros((3, 1)), [0] * 3)
+    assert task.evaluate(undecided, died).loss == pytest.approx(2.5 * np.log(2))
+
+    write(tmp_path / "rare.csv", x=NOISE + 1, y=np.resize(["died", "well"], len(NOISE)))
+    labels = task.load(DataSource(tmp_path)).train.labels
+    assert task.evaluate(undecided, died).loss == pytest.approx(np.log(2) / (2 * np.mean(labels == 0)))
+
+
 @pytest.mark.parametrize(
     ("text", "message"), [("dead=2", "no class 'dead'"), ("died=0", "weights above 0"), ("3", "takes balanced")]
 )
