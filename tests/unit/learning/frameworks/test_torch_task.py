@@ -8,6 +8,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
+import cloudpickle
 import numpy as np
 import pytest
 import torch
@@ -25,7 +26,8 @@ from flobc.learning.frameworks.pytorch.determinism import (
 )
 from flobc.learning.frameworks.pytorch.device import get_device, set_device
 from flobc.learning.frameworks.pytorch.model_factory import describe_module
-from flobc.learning.frameworks.pytorch.task import Objective, TorchTask
+from flobc.learning.frameworks.pytorch.objectives import Objective
+from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.frameworks.pytorch.training import build_optimizer
 from flobc.learning.frameworks.thread_limits import limit_threads
 from flobc.learning.task_api.model_spec import build_model_spec
@@ -251,7 +253,7 @@ def test_model_info_keeps_names_shapes_and_dtypes():
 def test_vector_round_trips_through_the_module():
     task = build_task("batch_norm")
     vector = np.random.default_rng(0).standard_normal(task.model_info().size).astype(np.float32)
-    replica = task._replica(vector, build_examples(), 0)
+    replica = task.prepare_parts(build_examples()).model.load_replica(vector)
     state = replica.module.state_dict()
     for tensor, start, stop in task.model_info().layout:
         assert np.array_equal(state[tensor.name].numpy().ravel(), vector[start:stop])
@@ -304,10 +306,13 @@ def test_tied_and_frozen_tensors():
     task = TorchTask("tied", Tied, unavailable)
     kinds = {tensor.name: tensor.kind for tensor in task.model_info().tensors}
     assert kinds == {"fixed": "frozen", "first.weight": "train", "first.bias": "train", "second.bias": "train"}
-    replica = task._replica(task.initial_vector(0), build_examples(), 0)
+    replica = task.prepare_parts(build_examples()).model.load_replica(task.initial_vector(0))
     assert replica.module.first.weight is replica.module.second.weight
     other = TorchTask("tied", Tied, unavailable)
-    assert torch.equal(replica.module.fixed, other._replica(task.initial_vector(0), build_examples(), 0).module.fixed)
+    assert torch.equal(
+        replica.module.fixed,
+        other.prepare_parts(build_examples()).model.load_replica(task.initial_vector(0)).module.fixed,
+    )
 
 
 @pytest.mark.parametrize(
@@ -390,7 +395,7 @@ def test_evaluation_is_exact_over_several_batches():
     task = build_task("group_norm")
     vector = task.train(task.initial_vector(0), examples, SETTINGS, 1).vector
 
-    replica = task._replica(vector, examples, 0)
+    replica = task.prepare_parts(examples).model.load_replica(vector)
     replica.module.eval()
     with torch.no_grad():
         outputs = replica.module(torch.from_numpy(examples.features))
@@ -632,3 +637,15 @@ def test_frozen_tensors_are_built_by_one_thread():
         infos.append(TorchTask("threads", build, lambda source: None).model_info())
         assert torch.get_num_threads() == threads
     assert infos[0] == infos[1]
+
+
+def test_a_copy_for_a_worker_needs_no_data_and_trains_alike():
+    task = TorchTask("lazy", lambda: nn.Sequential(nn.LazyLinear(3), nn.Dropout()), unavailable)
+    examples = build_examples()
+    vector = np.ones(21, np.float32)
+    expected = task.train(vector, examples, SETTINGS, 1).vector
+
+    worker_task = cloudpickle.loads(cloudpickle.dumps(task))
+    assert np.array_equal(worker_task.initial_vector(1), task.initial_vector(1))
+    assert np.array_equal(worker_task.train(vector, examples, SETTINGS, 1).vector, expected)
+    assert worker_task.prepare_parts(examples).model.task is worker_task
