@@ -16,8 +16,8 @@ from flobc.config.parameters import read_values
 from flobc.errors import UsageError
 from flobc.learning.learners.task_adapter import as_workload
 from flobc.model_export.export import export_folder
-from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
+from flobc.preparation.node_learners import open_learners
 from flobc.preparation.resolve import resolve
 from flobc.research.simulation.engine import EngineDeps, SimulationEngine
 from flobc.research.simulation.runner import open_stores
@@ -101,9 +101,10 @@ def test_a_model_says_whether_its_noise_or_only_its_keys_are_known(tmp_path, cap
 def test_a_killed_run_repeats_its_noise(tmp_path):
     """PRIV-14: two updates with different noise would reveal more than one."""
     settings, task = resolve(read_values(OPTIONS))
-    prepared, shards = prepare_chain(settings, as_workload(task)), build_shards(settings, task)
+    prepared = prepare_chain(settings, as_workload(task))
+    learners = open_learners(settings, prepared.workload)
     with open_stores(tmp_path / "one", settings, prepared) as stores:
-        simulation = SimulationEngine(settings, EngineDeps(prepared, shards, KillSwitch(7).guard(stores), Observer()))
+        simulation = SimulationEngine(settings, EngineDeps(prepared, learners, KillSwitch(7).guard(stores), Observer()))
         with closing(simulation), pytest.raises(Killed):
             simulation.run(settings.rounds)
 

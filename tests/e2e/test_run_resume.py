@@ -18,8 +18,8 @@ from flobc.chain.verification import verify_chain
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import UsageError
 from flobc.learning.learners.task_adapter import as_workload
-from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
+from flobc.preparation.node_learners import open_learners
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.state import build_identity_key
 from flobc.protocol.messages import Seal, compute_update_id, decode_record
@@ -134,10 +134,11 @@ def test_a_run_that_is_killed_repeatedly_finishes(scheme: str, codec: str, write
 
 def start_and_kill(root: Path, settings: ResolvedSettings, writes: int) -> None:
     """A run in a directory, killed: only the operating system closes its files."""
-    prepared, shards = prepare_chain(settings, as_workload(task)), build_shards(settings, task)
+    prepared = prepare_chain(settings, as_workload(task))
+    learners = open_learners(settings, prepared.workload)
     with open_stores(root, settings, prepared) as stores:
         guarded = KillSwitch(writes).guard(stores)
-        simulation = SimulationEngine(settings, EngineDeps(prepared, shards, guarded, Observer(), 2))
+        simulation = SimulationEngine(settings, EngineDeps(prepared, learners, guarded, Observer(), 2))
         try:
             with suppress(Killed):
                 simulation.run(settings.rounds)

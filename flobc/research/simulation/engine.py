@@ -641,7 +641,8 @@ class SimulationEngine:
             return
 
         test = self._in_processes(self._deps.learners.test).at_round(height, lambda: self._states.read(height))
-        vector = self._engine.models.get(self.state.head.header.model)
+        digest = self.state.head.header.model
+        vector = self._engine.models.get(digest)
 
         def record(metrics: dict[str, float]) -> None:
             report = TestReport(height, metrics.pop("loss", math.nan), metrics, is_measured=test.size > 0)
@@ -651,7 +652,10 @@ class SimulationEngine:
             if should_stop:
                 self._rounds = min(self._rounds, self.state.height)
 
-        self.clock.submit("test", lambda: test.measure(vector) if test.size else {}, TEST_MS, record)
+        def measure() -> dict[str, float]:
+            return test.measure(self._engine.models.place(digest, vector)) if test.size else {}
+
+        self.clock.submit("test", measure, TEST_MS, record)
 
     def _has_stalled(self) -> bool:
         """Return whether the validators' median of the monitored metric has not improved for ``patience`` rounds."""

@@ -11,10 +11,10 @@ from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.capabilities import BatchedTask, has_capability
 from flobc.learning.task_api.task import DataSource, Evaluation, Examples, TrainResult, TrainSettings, Vector
 from flobc.node.batched_training import BatchedTraining
-from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
 from flobc.preparation.genesis_builder import prepare_chain
 from tests.support.hand_scheduler import HandScheduler
+from tests.support.learners import bind, build_training_engine
 from tests.support.settings import make_settings
 
 TASK = "examples.numpy_task:task"
@@ -49,12 +49,12 @@ class Simulation:
         self.models = MemoryModels()
         self.model = prepared.genesis.initial_model
         self.models.put(self.model, prepared.initial_model)
-        self.engine = LearningEngine(self.task, prepared.genesis, self.models, lambda _: None)
+        self.engine = build_training_engine(prepared.genesis, self.models)
         self.batching = BatchedTraining(self.engine, self.scheduler)
         self.results: dict[str, Vector | None] = {}
 
     def add(self, name: str, seed: int, start: Vector | None = None, how: TrainSettings = HOW) -> Training:
-        training = Training(self.model, start, SHARD[seed * 40 : seed * 40 + 50], how, seed)
+        training = Training(self.model, start, bind(self.task, SHARD[seed * 40 : seed * 40 + 50]), how, seed)
 
         def finish(base: Vector, trained: TrainedUpdate) -> Vector:
             return trained.vector - base
@@ -65,7 +65,7 @@ class Simulation:
     def compute_alone(self, training: Training) -> Vector:
         base = self.engine.models.get(training.model)
         start = base if training.start is None else training.start
-        return self.task.train(start, training.shard, training.settings, training.seed).vector - base
+        return self.task.train(start, training.learner.examples, training.settings, training.seed).vector - base
 
 
 @pytest.fixture

@@ -71,7 +71,7 @@ def test_a_small_sample_has_every_class_and_reads_no_other_examples() -> None:
     data = ReferenceData(bind(TASK, shard), GENESIS, COMMON)
     rows_read.clear()
 
-    assert np.bincount(data.draw(12, seed=1).labels).tolist() == [2] * 6
+    assert np.bincount(data.draw(12, seed=1).rows.labels).tolist() == [2] * 6
     assert len(rows_read) == 4
 
 

@@ -7,11 +7,13 @@ from flobc.adapters.memory_stores import MemoryModels
 from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.tasks import get_task
 from flobc.node import validator_jobs as scoring
+from flobc.node.certified_models import CertifiedModels
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.novelty import PublicDirections
+from flobc.node.received_updates import ReceivedUpdates
 from flobc.node.validator_jobs import LocalScorer
-from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
+from flobc.preparation.node_learners import open_learners
 from flobc.research.simulation import memory_budget
 from tests.support.dialogue import digest
 from tests.support.settings import make_settings
@@ -23,9 +25,9 @@ def test_evaluations_of_updates_that_never_arrive_do_not_fill_the_memory(monkeyp
     settings = make_settings(task="examples.numpy_task:task", trainers=2, validators=2)
     task = get_task(settings.task)
     prepared = prepare_chain(settings, as_workload(task))
-    engine = LearningEngine(task, prepared.genesis, MemoryModels(), lambda _: None)
+    engine = LearningEngine(prepared.genesis, CertifiedModels(MemoryModels()), lambda _: None)
     public = PublicDirections(engine, MemoryModels(), prepared.validators[0])
-    scorer = LocalScorer(engine, build_shards(settings, task).validators[0], public)
+    scorer = LocalScorer(engine, open_learners(settings, prepared.workload).validators[0], public)
     for number in range(5):
         scorer.evaluate_ahead(digest(number), prepared.initial_model)
     assert [*scorer._early_results] == [digest(3), digest(4)]
@@ -37,8 +39,8 @@ def test_a_run_has_the_same_blocks_if_candidates_are_evaluated_at_once(
 ) -> None:
     """ROUND-6, ROUND-7: validators neither decode such updates nor evaluate those that exceed the norm bound."""
     decoded: list[bytes] = []
-    check = LearningEngine.check
-    monkeypatch.setattr(LearningEngine, "check", lambda self, *rest: decoded.append(rest[1]) or check(self, *rest))
+    check = ReceivedUpdates.check
+    monkeypatch.setattr(ReceivedUpdates, "check", lambda self, *rest: decoded.append(rest[1]) or check(self, *rest))
     options = {"task": "synthetic:parameters=2000", "trainers": 5, "rounds": 3, "attack": attack, "scoring": "alone"}
     late = run(**options)
     assert len(set(decoded)) > 10

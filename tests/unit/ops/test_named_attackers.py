@@ -24,6 +24,7 @@ from flobc.preparation.resolve import resolve
 from flobc.runtime.settings import load_settings as load_service_settings
 from flobc_trainer import experimental
 from tests.support.chart import get_environment, get_pod, render
+from tests.support.learners import bind
 from tests.support.stopped_system import PLAN
 
 SIZES = {"east": 50, "north": 150, "St.\N{NO-BREAK SPACE}Mary": 100}
@@ -45,9 +46,9 @@ def wrap_trainers(environment: Mapping[str, str], monkeypatch) -> list[TrainerSp
         monkeypatch.setenv(variable, value)
     wrap = experimental.build_wrapper(load_service_settings(experimental.ExperimentSettings), print)
 
-    context = SimpleNamespace(engine=SimpleNamespace(task=AtSites()), seed=0)
+    context = SimpleNamespace(seed=0)
     shard = Examples(np.zeros((2, 1), np.float32), np.arange(2))
-    return [wrap(TrainerSpec(index, None, shard), context) for index in range(3)]
+    return [wrap(TrainerSpec(index, None, bind(AtSites(), shard)), context) for index in range(3)]
 
 
 def test_slow_trainers_and_the_explorer_agree(tmp_path: Path, monkeypatch) -> None:

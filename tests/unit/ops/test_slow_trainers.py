@@ -13,7 +13,10 @@ from flobc.node.local_update import TrainedUpdate, UpdateCoding, train_updates
 from flobc.node.trainer import UpdateMaker
 from flobc_trainer import experimental
 from flobc_trainer.experimental import SlowMaker
+from tests.support.learners import bind
 from tests.unit.node.test_training import BASE, PREPARED, TRAINING, Halving
+
+EXAMPLES = TRAINING.learner.examples
 
 FACTOR = 3
 STEPS = 10
@@ -61,8 +64,10 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 def train_slowly(task: object, clock: Clock, trainers: int = 1) -> TrainedUpdate:
     maker = SlowMaker(UpdateMaker(), FACTOR, clock.sleep)
-    trainings = [maker.prepare(replace(TRAINING, stop=clock.signal)) for _ in range(trainers)]
-    return train_updates(task, UpdateCoding(PREPARED.genesis), BASE, trainings)[0]
+    trainings = [
+        maker.prepare(replace(TRAINING, learner=bind(task, EXAMPLES), stop=clock.signal)) for _ in range(trainers)
+    ]
+    return train_updates(UpdateCoding(PREPARED.genesis), BASE, BASE, trainings)[0]
 
 
 @pytest.mark.parametrize("trainers", [1, 2])
@@ -79,7 +84,8 @@ def test_waits_that_last_too_long_do_not_add_up(clock: Clock, asks_every: int) -
     excess_s = 5
     maker = SlowMaker(UpdateMaker(), FACTOR, wait=lambda duration_s: clock.sleep(duration_s + excess_s))
 
-    train_updates(Stepping(clock, asks_every), UpdateCoding(PREPARED.genesis), BASE, [maker.prepare(TRAINING)])
+    training = replace(TRAINING, learner=bind(Stepping(clock, asks_every), EXAMPLES))
+    train_updates(UpdateCoding(PREPARED.genesis), BASE, BASE, [maker.prepare(training)])
 
     assert FACTOR * STEPS <= clock.now_s <= FACTOR * STEPS + excess_s
 

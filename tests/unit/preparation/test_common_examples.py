@@ -39,7 +39,8 @@ SPLITS = get_task("synthetic").load(DataSource())
 
 
 def find(task: Task | None = None, /, **values: Any) -> CommonExamples | None:
-    return find_common_examples(*resolve(read_values(values), as_workload(task)))
+    settings, workload = resolve(read_values(values), task and as_workload(task))
+    return find_common_examples(settings, workload.row_task)
 
 
 def write_table(path: Path, rows: int, offset: int = 0) -> Path:
@@ -66,7 +67,8 @@ def test_a_scenario_names_the_source(task: str | None, source: str, has_common: 
     task = task or f"data:{write_table(tmp_path / 'private.csv', 200)}?label=outcome"
     scenario = Scenario.model_validate({"run": {"task": task}, "data": {"common_examples": source}})
 
-    assert (find_common_examples(*resolve(scenario.given, None)) is not None) == has_common
+    settings, workload = resolve(scenario.given, None)
+    assert (find_common_examples(settings, workload.row_task) is not None) == has_common
 
 
 def test_a_file_is_encoded_like_the_data_and_gives_the_shares(tmp_path: Path) -> None:

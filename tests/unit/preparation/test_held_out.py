@@ -369,7 +369,8 @@ def test_no_validator_measures_fewer_than_five_persons():
     persons = np.repeat(EVERYONE[:110], 6)
     write("t.csv", persons, 0.02, patient=persons, site=np.where(persons < 10, "small", "large"))
     given = {"task": "data:t.csv?label=y&partition_by=site", "trainers": 2, "partition": "groups"}
-    settings, task = resolve(given | {"validator_partition": "sites", "data_dir": Path.cwd()})
+    settings, workload = resolve(given | {"validator_partition": "sites", "data_dir": Path.cwd()})
+    task = workload.row_task
     shards = build_shards(settings, task)
 
     validated = task.get_division().persons[1]

@@ -24,6 +24,9 @@ MODEL = np.zeros(1, np.float32)
 class Sites:
     """Four sites with four classes. The model is wrong for class 0, and for everything at site 3."""
 
+    name = "sites"
+    default_settings = None
+
     def __init__(self, splits: Splits = SPLITS) -> None:
         self._splits = splits
 
@@ -43,7 +46,7 @@ def test_validators_are_iid_by_default_and_can_hold_labels_or_whole_sites() -> N
     assert [len(set(shard.labels)) for shard in deal(validator_partition="label:1").validators] == [1] * 4
     shards = deal(validator_partition="groups")
     assert [set(shard.features[:, 0]) for shard in shards.validators] == [{0}, {1}, {2}, {3}]
-    assert "validator 3 3. The test set has" in shards.describe(Sites())[0]
+    assert "validator 3 3. The test set has" in shards.describe()[0]
 
 
 def test_a_service_and_a_scenario_get_the_shard_of_a_run() -> None:
@@ -102,16 +105,16 @@ def test_invalid_validator_partition() -> None:
 
 
 def test_a_site_is_tested_on_its_own_group() -> None:
-    assert deal(partition="groups").measure_sites(Sites(), MODEL) == [0.75, 0.75, 0.75, 0.0]
-    assert deal(replace(SPLITS, test_groups=None), partition="groups").measure_sites(Sites(), MODEL) is None
+    assert deal(partition="groups").measure_sites(MODEL) == [0.75, 0.75, 0.75, 0.0]
+    assert deal(replace(SPLITS, test_groups=None), partition="groups").measure_sites(MODEL) is None
 
 
 def test_a_site_is_tested_with_its_own_class_frequencies() -> None:
     shards = deal(partition="dirichlet:0.5")
     wanted = [0.75 * (shard.labels != 0).mean() for shard in shards.trainers]
     assert len(set(wanted)) > 2
-    assert shards.measure_sites(Sites(), MODEL) == pytest.approx(wanted)
+    assert shards.measure_sites(MODEL) == pytest.approx(wanted)
 
 
 def test_sites_that_differ_only_in_size_share_the_whole_test_set() -> None:
-    assert deal(partition="quantity:0.1").measure_sites(Sites(), MODEL) == [0.75 * 0.75] * 4
+    assert deal(partition="quantity:0.1").measure_sites(MODEL) == [0.75 * 0.75] * 4

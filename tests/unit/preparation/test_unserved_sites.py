@@ -21,6 +21,7 @@ from flobc.studies.rules.board import apply_record
 from flobc.studies.rules.privacy_account import compute_spent
 from flobc.studies.site.requests import Approve, StartNow
 from flobc.study_proof.records import FirstFit, Stop
+from tests.support.learners import bind
 from tests.support.memory_sites import memory_sites
 from tests.support.studies import CODE, NAMES, PASSED, Sites, build_proposal, sign
 
@@ -50,6 +51,7 @@ def list_commands(message):
 class Logits:
     """A task whose inputs are the model's outputs, times its only weight."""
 
+    default_settings = None
     name = "logits"
 
     def evaluate(self, vector, examples):
@@ -64,7 +66,7 @@ def draw_fit(rng, shares, known, size):
     answers = np.where((labels < known) & (rng.random(size) < 0.85), labels, rng.integers(0, known or 10, size))
     logits = (4 if known else 0.1) * np.eye(10)[answers]
     logits[:, known or 10 :] = -10
-    return measure_fit(Logits(), np.ones(1, np.float32), 1, Examples(logits.astype(np.float32), labels))
+    return measure_fit(bind(Logits(), Examples(logits.astype(np.float32), labels)), np.ones(1, np.float32), 1)
 
 
 @pytest.mark.parametrize("known", [0, 8, 10])

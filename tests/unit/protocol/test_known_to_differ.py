@@ -9,8 +9,9 @@ from flobc.chain.reconfiguration import Changes, build_plan, describe_plan
 from flobc.config.parameters import read_values
 from flobc.errors import UsageError
 from flobc.learning.learners.task_adapter import as_workload
-from flobc.preparation.data_shards import build_shards, list_data_notes
+from flobc.preparation.data_shards import list_data_notes
 from flobc.preparation.genesis_builder import prepare_chain
+from flobc.preparation.node_learners import open_learners
 from flobc.preparation.resolve import change_params, resolve
 from flobc.protocol.blocks import FACTOR_ONE, Reason
 from flobc.protocol.consensus.trust_credit import credit_round
@@ -106,10 +107,11 @@ def test_without_sites_a_run_names_trainers_by_number():
 
 def test_a_run_names_sites_and_says_what_scores_cannot_do():
     settings, task = resolve(read_values({"task": "digits:sites=2", "known_to_differ": ["site-1"]}))
-    shards = build_shards(settings, task)
+    learners = open_learners(settings, task)
+    shards = learners.shards
     prepared = prepare_chain(settings, as_workload(task), shards=shards)
     trainer = prepared.trainers[shards.trainers.groups.index(["site-1"])]
     assert prepared.genesis.params.scoring.known_to_differ == (trainer.public_key,)
-    assert "scores protect nobody" in list_data_notes(settings, task, shards, prepared.genesis)[-1]
+    assert "scores protect nobody" in list_data_notes(settings, learners, prepared.genesis)[-1]
     with pytest.raises(UsageError, match="choose from site-0, site-1"):
         prepare_chain(replace(settings, known_to_differ="1"), as_workload(task), shards=shards)

@@ -12,7 +12,9 @@ from flobc.runtime.settings import TrainerSettings
 from flobc_trainer.task_setup import KEPT_MODELS, build_trainer_context
 from tests.support.settings import resolve_keywords
 
-SETTINGS = TrainerSettings(kafka="kafka:9092", genesis="genesis", data="data", ledgers="ledger:7000", key="key")
+SETTINGS = TrainerSettings(
+    kafka="kafka:9092", genesis="genesis", data="data", ledgers="ledger:7000", key="key", index=0, shards=1
+)
 
 
 def test_old_models_are_forgotten() -> None:

@@ -23,6 +23,7 @@ from flobc.runtime.settings import ValidatorSettings
 from flobc_validator.scoring_processes import ScoringProcesses
 from flobc_validator.trigger_monitor import TriggerMonitor
 from tests.support.hand_scheduler import HandScheduler
+from tests.support.learners import bind
 from tests.support.settings import make_settings
 from tests.support.trigger_task import task
 
@@ -95,6 +96,6 @@ def test_a_scoring_process_reads_the_triggers_from_its_own_data_directory(tmp_pa
     with closing(ScoringProcesses(settings, prepared.genesis, Metrics())) as processes:
         found = processes.measure_triggers(digest)
     source = SimpleNamespace(directory=tmp_path)
-    probes = build_probes(task, source, task.load(source).validation)
-    assert found == measure_triggers(task, np.asarray(prepared.initial_model), probes)
+    probes = build_probes(bind(task, task.load(source).validation), source)
+    assert found == measure_triggers(bind(task, None), np.asarray(prepared.initial_model), probes)
     assert [item.trigger for item in found] == ["high", "low"]

@@ -6,7 +6,8 @@ import pytest
 from flobc.config.parameters import read_values
 from flobc.learning.data.unusual_sites import advise_known_to_differ, compute_site_statistics, find_unusual_sites
 from flobc.learning.task_api.task import Examples
-from flobc.preparation.data_shards import build_shards, list_data_notes
+from flobc.preparation.data_shards import list_data_notes
+from flobc.preparation.node_learners import open_learners
 from flobc.preparation.resolve import resolve
 from tests.support.studies import GENESIS
 
@@ -59,5 +60,5 @@ def test_the_option_keeps_the_sites_that_are_named_already():
 )
 def test_a_run_with_sites_proposes_the_option(differ, values, is_proposed):
     settings, task = resolve(read_values({"task": f"digits:sites=4,differ={differ}", **values}))
-    notes = list_data_notes(settings, task, build_shards(settings, task), GENESIS)
+    notes = list_data_notes(settings, open_learners(settings, task), GENESIS)
     assert [note.split()[-1] for note in notes if "--known-to-differ" in note] == ["site-3"] * is_proposed

@@ -36,6 +36,7 @@ from flobc.preparation.node_learners import open_learners, open_trainers, open_v
 from flobc.preparation.resolve import resolve
 from flobc.runtime.settings import TrainerSettings
 from flobc_trainer.task_setup import load_task
+from tests.support.learner_contract import LearnerContract
 from tests.support.learners import train_on
 from tests.support.settings import make_settings, resolve_keywords
 
@@ -51,6 +52,11 @@ def messages() -> Workload:
 @pytest.fixture(scope="module")
 def classic() -> Workload:
     return get_task(CLASSIC)
+
+
+class TestContract(LearnerContract):
+    def build_workload(self):
+        return get_task(MESSAGES)
 
 
 def test_a_run_trains_verifies_and_repeats(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -8,7 +8,7 @@ import pytest
 import flobc
 from examples.numpy_task import task as numpy_task
 from flobc import UsageError
-from flobc.learning.task_api.capabilities import CAPABILITIES, NotingTask, has_capability, validate_capabilities
+from flobc.learning.task_api.capabilities import CAPABILITIES, NotingTask, has_capability
 
 BASIC = ("name", "default_settings", "model_info", "initial_vector", "load", "train", "evaluate")
 HALVES = [(kind, missing) for kind, members in CAPABILITIES.items() if len(members) > 1 for missing in members]
@@ -38,11 +38,6 @@ def test_invalid_half_in_a_file_that_a_service_loads(tmp_path: Path) -> None:
     (tmp_path / "half_batched.py").write_text(source)
     with pytest.raises(UsageError, match="has train_many, but lacks prefers_many and evaluate_many"):
         flobc.get_task(f"{tmp_path / 'half_batched.py'}:task")
-
-
-def test_invalid_feedback_without_a_state() -> None:
-    with pytest.raises(UsageError, match="lacks train_with_state"):
-        validate_capabilities(extend("get_feedback_receiver", "compute_feedback", "train_with_feedback"))
 
 
 def test_asking_computes_no_property() -> None:

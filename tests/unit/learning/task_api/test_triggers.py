@@ -9,6 +9,7 @@ import pytest
 from flobc import DataSource, Evaluation, Examples, Trigger, UsageError
 from flobc.learning.learners.triggers import build_probes, measure_triggers
 from flobc.learning.task_api.trigger_results import TriggerResult, describe_backdoors
+from tests.support.learners import bind
 from tests.support.trigger_task import set_last_feature
 
 MARK = partial(set_last_feature, 9.0)
@@ -16,8 +17,10 @@ MARK = partial(set_last_feature, 9.0)
 
 def build(labels, mark=MARK, others=()):
     examples = Examples(np.zeros((len(labels), 2)), labels)
-    task = SimpleNamespace(name="watched", load_triggers=lambda _: [Trigger("nine", mark, 1), *others])
-    return build_probes(task, DataSource(), examples)
+    task = SimpleNamespace(
+        default_settings=None, name="watched", load_triggers=lambda _: [Trigger("nine", mark, 1), *others]
+    )
+    return build_probes(bind(task, examples), DataSource())
 
 
 def test_a_probe_has_other_classes_and_the_mark_only_in_its_copy():
@@ -55,16 +58,18 @@ def test_invalid_triggers_with_the_same_name():
 
 
 def test_invalid_task_without_an_accuracy():
-    task = SimpleNamespace(evaluate=lambda *_: Evaluation(1.0, float("nan"), 1))
+    task = SimpleNamespace(name="marked", default_settings=None, evaluate=lambda *_: Evaluation(1.0, float("nan"), 1))
     with pytest.raises(UsageError, match="reports no accuracy"):
-        measure_triggers(task, np.zeros(1, np.float32), build([0]))
+        measure_triggers(bind(task, None), np.zeros(1, np.float32), build([0]))
 
 
 def test_invalid_marked_examples_that_the_task_cannot_evaluate():
     """A validator survives only a FlobcError."""
-    task = SimpleNamespace(evaluate=lambda _, examples: Evaluation(1.0, examples.features[0, 1], 1))
+    task = SimpleNamespace(
+        name="marked", default_settings=None, evaluate=lambda _, examples: Evaluation(1.0, examples.features[0, 1], 1)
+    )
     with pytest.raises(UsageError, match=r"The trigger nine cannot be tested \(IndexError"):
-        measure_triggers(task, np.zeros(1, np.float32), build([0], lambda features: features[:, :1]))
+        measure_triggers(bind(task, None), np.zeros(1, np.float32), build([0], lambda features: features[:, :1]))
 
 
 def test_a_model_that_chooses_the_target_anyway_has_no_backdoor():

@@ -220,7 +220,7 @@ def test_each_trainer_gets_whole_groups(tmp_path):
     task = get_task("data:own.csv?label=y&partition_by=ward")
     shards = build_shards(settings, task)
     assert sorted(len(shard) for shard in shards.trainers) == [48, 72]
-    assert "trainer 0 ward 0, ward 2, ward 4; trainer 1 ward 1, ward 3" in shards.describe(task)[-1]
+    assert "trainer 0 ward 0, ward 2, ward 4; trainer 1 ward 1, ward 3" in shards.describe()[-1]
     with pytest.raises(UsageError, match=r"only 5 groups .* use --trainers 5 or fewer"):
         build_shards(make_settings(trainers=6, partition="groups", data_directory=tmp_path), task)
     with pytest.raises(UsageError, match="no groups"):

@@ -11,7 +11,7 @@ from examples.numpy_task import task as numpy_task
 from flobc import run
 from flobc.chain.round_observers import Observer, RoundReport
 from flobc.node.aggregation import UpdateEngine
-from flobc.node.learning_engine import LearningEngine
+from flobc.node.received_updates import ReceivedUpdates
 from flobc.node.validator_jobs import LocalScorer
 from flobc.research.simulation import engine
 from tests.support.simulations import simulate_text
@@ -89,7 +89,7 @@ def test_shortcuts_save_work_and_give_the_same_chain(monkeypatch: pytest.MonkeyP
     count_calls(LocalScorer, "score")
     head, fewer = run_chain()
 
-    monkeypatch.setattr(LearningEngine, "remember_faultless", lambda *_: None)
+    monkeypatch.setattr(ReceivedUpdates, "remember_faultless", lambda *_: None)
     monkeypatch.setattr(engine, "DECODED_BYTES", 0)
     monkeypatch.setattr(engine, "can_check_together", lambda _: False)
     plain_head, more = run_chain()

@@ -11,13 +11,13 @@ from examples.numpy_task import SoftmaxRegression, task
 from flobc.chain.run_directory import build_memory_stores
 from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.task import DataSource, Examples, TrainResult, TrainSettings, Vector
-from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
 from flobc.node.schedulers import VirtualScheduler
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.research.simulation import trainers as trainings
 from flobc.research.simulation.trainers import TrainingPool
 from tests.support.embedded import build_settings
+from tests.support.learners import bind, build_training_engine
 
 SHARD = task.load(DataSource()).train[np.arange(20)]
 SETTINGS = task.default_settings
@@ -52,7 +52,7 @@ class Simulation:
     arrivals: list[tuple[int, int]] = field(default_factory=list)
 
     def add(self, number: int, duration_ms: int, *, wanted: bool = True, shard: Examples = SHARD) -> None:
-        training = Training(self.model, None, shard, SETTINGS, seed=number)
+        training = Training(self.model, None, bind(self.task, shard), SETTINGS, seed=number)
 
         def done(result: tuple[int, Vector] | None) -> None:
             assert result is not None
@@ -75,7 +75,7 @@ def simulation():
     stores.models.put(prepared.genesis.initial_model, prepared.initial_model)
     with ThreadPoolExecutor(2) as executor:
         clock = VirtualScheduler(executor)
-        engine = LearningEngine(many, prepared.genesis, stores.models, stores.payloads.get)
+        engine = build_training_engine(prepared.genesis, stores.models)
         yield Simulation(many, clock, TrainingPool(engine, clock), prepared.genesis.initial_model)
 
 

@@ -304,8 +304,8 @@ def test_a_sample_has_its_own_patients_and_events(tmp_path):
 )
 def test_a_scripts_metric_leaves_rounded_and_only_for_enough_examples(trained, validated, value, expected, tmp_path):
     """RESULTS-20"""
-    task = SimpleNamespace(evaluate=lambda *_: Evaluation(1.0, value, validated))
-    exact = measure_script(task, Examples([[1]], [0]), np.zeros(1), metric=ACCURACY, trained=trained, min_patients=5)
+    validator = SimpleNamespace(evaluate_with_metric=lambda *_: (Evaluation(1.0, value, validated), value))
+    exact = measure_script(validator, np.zeros(1), metric=ACCURACY, trained=trained, min_patients=5)
     figures = parse_figures(release(exact, 5, b"").model_dump_json())
     write_page(Results("own", "", "training", (SiteResult("a", figures), SiteResult("b", figures))), tmp_path)
     page = (tmp_path / PAGE).read_text()
