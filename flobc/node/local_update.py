@@ -1,6 +1,6 @@
 """Train a model locally, and encode the result as an unsigned update.
 
-Nothing here needs a key or the chain's state, so it can run in another process (``simulation/task_workers.py``).
+Nothing here needs a key or the chain's state, so it can run in another process (``simulation/worker_learners.py``).
 """
 
 import math

@@ -19,18 +19,10 @@ from flobc.learning.tasks.synthetic import SyntheticOptions, build_synthetic_tas
 from flobc.learning.user_code.importing import find_code, import_module, import_object, read_source
 from flobc.learning.user_code.plugins import read_arguments
 from flobc.learning.user_code.task_code import validate_same_code, warn_of_other_versions
-from flobc.learning.user_code.task_names import FLOWER, IMAGE_TASKS, SCRIPT, shipped_names
+from flobc.learning.user_code.task_names import FRAMEWORKS, IMAGE_TASKS, SCRIPT, shipped_names
 from flobc.protocol.genesis import ModelSpec
 from flobc.text.did_you_mean import suggest
 
-FRAMEWORKS = {
-    FLOWER: "flower.workload",
-    SCRIPT: "script.workload",
-}
-"""By the prefix of a task's name: the module in ``frameworks`` whose ``build_workload`` gets the rest of the name.
-
-Each is imported only when it is named, because its library may take seconds to load.
-"""
 _METHODS = ("model_info", "initial_vector", "load", "train", "evaluate")
 
 

@@ -23,6 +23,7 @@ from flobc.learning.user_code.importing import (
 from flobc.learning.user_code.task_names import (
     DATA,
     FLOWER,
+    FRAMEWORKS,
     IMAGE_TASKS,
     SCRIPT,
     shipped_names,
@@ -61,7 +62,8 @@ def find_task_code(text: str, directory: Path | None = None) -> Code | None:
 
     if name == FLOWER:
         return _find_flower_code(directory / Path(split_flower_name(rest)[0]).expanduser())
-    return find_code(name, directory) if colon or name.endswith(".py") else None
+    names_code = (colon or name.endswith(".py")) and name not in FRAMEWORKS
+    return find_code(name, directory) if names_code else None
 
 
 def guess_torch_use(text: str) -> bool:
@@ -104,7 +106,7 @@ def validate_same_code(name: str, digest: bytes, copy: Path | None = None) -> No
         )
 
     module, colon, _ = name.partition(":")
-    names_module = colon and module not in (*shipped_names(), DATA, SCRIPT, FLOWER)
+    names_module = colon and module not in (*shipped_names(), DATA, *FRAMEWORKS)
     if not local_digest and names_module and find_package(module, Path.cwd()):
         raise UsageError(f"The task {name} has no source here to compare with the chain's; provide its .py files.")
 

@@ -9,6 +9,14 @@ IMAGE_TASKS = ("digits", "mnist", "fashion-mnist")
 DATA = "data"
 FLOWER = "flower"
 SCRIPT = "script"
+FRAMEWORKS = {
+    FLOWER: "flower.workload",
+    SCRIPT: "script.workload",
+}
+"""By the prefix of a task's name: the module in ``frameworks`` whose ``build_workload`` gets the rest of the name.
+
+Each is imported only when it is named, because its library may take seconds to load.
+"""
 _FLOWER_NAME = re.compile(r"(?P<path>.*?)(?P<overrides>(\s+[\w.-]+=.*)?)", re.DOTALL)
 
 

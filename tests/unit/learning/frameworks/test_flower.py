@@ -349,7 +349,7 @@ def test_options_and_presets_override_the_apps_server_optimiser(tmp_path: Path) 
     assert choose(server_learning_rate=0.2) == ("adam", 0.2, "flower")
     assert choose(server_optimizer="yogi") == ("yogi", 0.01, "reddi")
     assert choose(preset="fedavg")[0] == "none"
-    assert "--server-optimizer adam" in get_task(task).notes[0]
+    assert "--server-optimizer adam" in get_task(task).list_notes()[0]
     assert resolve_keywords(**{"task": CLASSIC}).params.optimizer.name == "none"
 
 
