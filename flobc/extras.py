@@ -1,4 +1,4 @@
-"""Turn a missing optional package into one sentence with the command that installs it (ADR 40).
+"""Turn a missing optional package into one sentence with the command that installs it.
 
 Modules import optional packages like any other. The ways into FLoBC (the command line, the services and the Python
 API) run inside :func:`explaining_missing_extras`. Code that would notice a missing package only after it has written

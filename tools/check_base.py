@@ -1,4 +1,4 @@
-"""Build the wheel, install it without extras, and use it in an empty folder (ADR 40, ADR 58).
+"""Build the wheel, install it without extras, and use it in an empty folder.
 
 The commands run with the lowest dependencies that pyproject.toml allows, because all other tests run with the locked
 ones.
@@ -23,7 +23,7 @@ from tools.setup_lowest import resolve_lowest, run_uv
 PACKAGE_DATA = Path("flobc/package_data")
 NOT_SHIPPED = (".png", ".svg", ".csv", ".json")
 """Of docs/: pictures, and the measurements behind them."""
-DECISIONS = Path("docs/development/adr")
+DESIGN_NOTES = Path("docs/development/design")
 WITHOUT_EXTRAS = (
     "flobc docs first-steps verify",
     "flobc init --example numpy-task",
@@ -78,7 +78,7 @@ def check_files(wheel: Path) -> None:
 
 
 def _is_shipped(page: Path) -> bool:
-    return page.suffix not in NOT_SHIPPED and page.parent != DECISIONS
+    return page.suffix not in NOT_SHIPPED and page.parent != DESIGN_NOTES
 
 
 def install(wheel: Path, venv: Path, versions: Path) -> None:

@@ -8,7 +8,7 @@ anything that lowers all shares alike, such as the backstop.
 
 A single dip counts if the model *needs* the trainer. If scores halve a weight, the block has the validators' losses of
 both models (JOINT-2), and so shows whether that made the model worse. The chain does not act on this, because attackers
-can make each other needed (ADR 103).
+can make each other needed.
 
 `flobc docs notices` has the measurements behind the thresholds.
 """

@@ -7,7 +7,6 @@ Commands, the explorer, the report and the model card all show this table. It ha
 Votes cannot tell a rare site from one with a mistake, so a finding accuses no site. A site's loss is its own
 validator's word, so a liar can hide.
 
-ADR 62 has the measurements behind the thresholds.
 """
 
 import math

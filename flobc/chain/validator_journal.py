@@ -1,4 +1,4 @@
-"""The certified rounds since a validator last stored its whole vectors, and the models that follow from them (ADR 113).
+"""The certified rounds since a validator last stored its whole vectors, and the models that follow from them.
 
 Theory of operation: a large model, its moments and its residual are far larger than a round's updates. So a validator
 keeps them in memory, and stores them only now and then, as a *checkpoint*. Its *journal* has the blocks since then, and

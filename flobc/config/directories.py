@@ -6,7 +6,10 @@ from pathlib import Path
 from flobc.config.value_types import expand_path
 
 PACKAGE_DATA = Path(__file__).parents[1] / "package_data"
-"""The installed documentation, specification and examples. In the repository, these are symbolic links (ADR 58)."""
+"""The installed documentation, specification and examples. In the repository, these are symbolic links.
+
+So a checkout, a wheel and an image have them at the same path.
+"""
 
 
 def get_data_home() -> Path:

@@ -1,4 +1,4 @@
-"""The only module that starts worker processes (ADR 32).
+"""The only module that starts worker processes.
 
 A worker is never a fork of a process with threads, because it would inherit the locks that they hold. It ignores
 Ctrl-C, so that the parent decides when to stop. It does not run the parent's script, so scripts need no

@@ -430,7 +430,7 @@ def train_briefly(learner: Learner, model: Model, settings: TrainSettings, seed:
     """Return a model after training on a sample of a shard, for at most one epoch.
 
     A gradient would serve worse. If the data is non-IID, it is dominated by the few directions in which the loss is
-    steep, and which the next round corrects anyway. Several steps settle these, and leave what lasts (ADR 44). The
+    steep, and which the next round corrects anyway. Several steps settle these, and leave what lasts. The
     idea is from FLTrust (Cao, Fang, Liu and Gong, NDSS 2021, arXiv 2012.13995), which trains only the parent.
 
     Args:

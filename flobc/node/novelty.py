@@ -30,7 +30,7 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.roles.duty_types import Assess
 
 PUBLIC_STEPS = 4
-"""This many recent steps and directions are removed. With 16 steps, cheats earned hardly less (ADR 102)."""
+"""This many recent steps and directions are removed. With 16 steps, cheats earned hardly less."""
 
 logger = logging.getLogger(__name__)
 

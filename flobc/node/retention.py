@@ -25,7 +25,7 @@ CHECKPOINT_ROUNDS = 16
 
 
 def is_large(size: int) -> bool:
-    """Return whether nodes keep vectors of this many numbers in memory, and store them rarely (ADR 113)."""
+    """Return whether nodes keep vectors of this many numbers in memory, and store them rarely."""
     return size > LARGEST_SMALL_SIZE
 
 

@@ -1,4 +1,6 @@
-"""Loops that numba compiles, called *kernels* (ADR 2).
+"""Loops that numba compiles, called *kernels*.
+
+NumPy is slow with the integers that exact sums need, and code in C would require a compiler at each install.
 
 Kernels check no bounds, so their callers check the arrays with ``checked``. numba is imported at the first call of a
 kernel, because it takes longer to load than most commands take to run.

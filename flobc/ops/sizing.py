@@ -38,7 +38,7 @@ HEADROOM = 1.5
 REDIS_DISK_FACTOR = 3
 """The ratio of Redis's disk to its memory; ``compute_redis_disk`` gives the reason."""
 CACHED_VECTOR_BYTES = 128 * MIB
-"""The size of a validator's cache, and of the largest vectors that it does not overwrite (ADR 113)."""
+"""The size of a validator's cache, and of the largest vectors that it does not overwrite."""
 
 
 @dataclass(frozen=True)

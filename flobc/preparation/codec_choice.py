@@ -1,7 +1,7 @@
 """Choose the codec that ``auto`` stands for, and give the reason.
 
-``auto`` takes a lossy codec only for the kinds of chain in which it was measured to cost less than a point of accuracy
-(ADR 114). All other chains get ``int16``.
+``auto`` takes a lossy codec only for the kinds of chain in which it was measured to cost less than a point of accuracy.
+All other chains get ``int16``.
 """
 
 from dataclasses import dataclass, replace

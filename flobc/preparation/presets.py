@@ -33,11 +33,11 @@ PRESETS: Mapping[str, Mapping[str, Any]] = {
     "default": {},
     "fedavg": _FEDAVG,
     # FedAvg, except that harmful updates lose weight. While all trainers have their initial trust or more, the chain
-    # computes Flower's model. The backstop would change it even then (ADR 36).
+    # computes Flower's model. The backstop would change it even then.
     "flower": {**_FEDAVG, "scoring": "joint", "max_regression": "0%", "norm_factor": "0%"},
     # The fit that pooled data would give, for a convex model such as a logistic regression. Each update is the gradient
     # over all of a trainer's examples, and nothing changes its weight or length. Yogi needs no rate that fits the data:
-    # where steps oscillate, its second moment grows until they stop (ADR 60).
+    # where steps oscillate, its second moment grows until they stop.
     "exact": {
         "rounds": 200,
         "optimizer": "sgd",
@@ -55,7 +55,7 @@ PRESETS: Mapping[str, Mapping[str, Any]] = {
         "codec": "float32",
     },
     # The paper's best configuration. Every trainer holds all examples, and takes 250 batches of 32 in each round; the
-    # paper drew 18,000 of 60,000 digits. If all shards are IID, whole updates show noise best (ADR 3).
+    # paper drew 18,000 of 60,000 digits. If all shards are IID, whole updates show noise best.
     "paper": {
         **_PUBLISHED,
         "rounds": 30,
@@ -108,7 +108,7 @@ IMPLIED: Mapping[tuple[str, str | bool], Mapping[str, Any]] = {
         "max_trainers": MAX_MASKING_TRAINERS,
     },
     # The rate of adam and yogi is about the largest change of one parameter in a round. That of the others multiplies
-    # the aggregate, so no single default fits both (ADR 31).
+    # the aggregate, so no single default fits both.
     ("server_optimizer", "none"): {"server_learning_rate": 1, "server_momentum": 0.9},
     ("server_optimizer", "momentum"): {"server_learning_rate": 1, "server_momentum": 0.7},
     ("server_optimizer", "adam"): {"server_learning_rate": 0.01, "server_momentum": 0.9},
@@ -123,7 +123,7 @@ WITH_LOCAL_ADAM: Mapping[tuple[str, str | bool], Mapping[str, Any]] = {
     # More momentum ends above FedAvg's loss.
     ("server_optimizer", "nesterov"): {"server_learning_rate": 0.769231, "server_momentum": 0.3},
 }
-"""The defaults of these rules if trainers use Adam or AdamW (ADR 44)."""
+"""The defaults of these rules if trainers use Adam or AdamW, whose updates do not shrink with the gradient."""
 
 MASKED_WITH_SGD: Mapping[str, Any] = {"max_regression": "1%"}
 """Without scores, only the backstop keeps garbage out. So it is as strict as honest training with SGD allows."""

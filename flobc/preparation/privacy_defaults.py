@@ -28,7 +28,7 @@ IMAGE_LEARNING_RATE = 1.0
 """The same for images with a pretrained model. With 3 or 10, most steps of a ResNet-18 raised the validator's loss."""
 TABLE_CLIP = 3.0
 """Default largest norm of a row's gradient. With 1, nearly all gradients of a table's rare class are shortened, but few
-of its frequent class, so the model hardly ever predicts the rare one (ADR 25).
+of its frequent class, so the model hardly ever predicts the rare one.
 """
 _REQUIRED_SETTINGS = {"optimizer": "sgd", "steps": 1, "task_noise": "secret"}
 """A private update is one step along the noisy mean gradient of all examples, and its noise is secret (PRIV-12)."""

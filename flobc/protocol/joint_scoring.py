@@ -14,7 +14,7 @@ Up to a third of the validators may lie. So every number here lies between two h
 
 Losses travel as IEEE 754 binary32 and are read as exact integers, so all nodes get the same results.
 
-spec/JOINT.md has the rules. ADRs 44, 60 and 103 have the measurements behind the numbers.
+spec/JOINT.md has the rules. docs/development/design/scoring-and-trust.md has the reason for each number.
 """
 
 import itertools
@@ -40,7 +40,7 @@ It is the same for both signs. Otherwise scores that are mostly noise, as with p
 NOISE_SHARE_PPM = 100_000
 """Effects and lengths below this share of the largest usual ones so far are noise (JOINT-6, AGG-W10).
 
-After convergence with SGD, honest updates do lasting harm of up to a tenth of the first rounds' effects (ADR 103).
+After convergence with SGD, honest updates do lasting harm of up to a tenth of the first rounds' effects.
 """
 PROGRESS_POWER = 4
 """The share of an effect that cancels is this power of the progress. With 1, attackers stalled a model halfway."""

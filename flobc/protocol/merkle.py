@@ -3,7 +3,7 @@
 The tree is built level by level: neighbours are paired, and a last node without a neighbour moves up unchanged. The
 result equals the RFC's recursive definition, which splits at the largest power of two below the number of leaves.
 
-The leaves of a payload's or a model's tree are not its chunks, but their BLAKE3 digests, which are faster (ADR 29).
+The leaves of a payload's or a model's tree are not its chunks, but their BLAKE3 digests, which are faster.
 
 RFC 6962 defines the tree in section 2.1, and RFC 9162 the verification of a proof in section 2.1.3.2.
 """

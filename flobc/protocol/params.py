@@ -77,7 +77,7 @@ class ScoringParams:
         takes_plugin=True,
     )
     # The first rounds of a fine-tuning can lead over a loss that is 7 % higher, and short steps do not get past it.
-    # With 1 %, attackers that kept one class from being learnt stalled the whole model (ADR 103).
+    # With 1 %, attackers that kept one class from being learnt stalled the whole model.
     max_regression_ppm: U32 = declare(
         100_000,
         "how far a model's loss may lie above that of the last rounds, before the block takes a shorter step or none; "
@@ -179,7 +179,7 @@ class AggregationParams:
         name="aggregator.m",
         read_if=(when("aggregator", "multi_krum"),),
     )
-    # With it, a third of the trainers of equal size cannot pull further than all others together (ADR 43).
+    # With it, a third of the trainers of equal size cannot pull further than all others together.
     norm_factor_ppm: U32 = declare(
         2 * PPM,
         "largest norm of an update, relative to the median norm; 300% in the default no-code training; 0%: no limit",

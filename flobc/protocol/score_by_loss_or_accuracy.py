@@ -18,7 +18,7 @@ _SCORED_SQUARE = 1 << 30
 _MIN_TOLERANCE = 500
 _NOISY_TOLERANCE = 1_350
 _TOLERANCE_PER_EXAMPLE = 65
-"""Fitted to the scores of honest updates (ADR 25)."""
+"""Fitted so that at least 95 % of honest updates are accepted, although they are mostly noise near convergence."""
 
 
 def find_probe_shift(genesis: Genesis, norm: int) -> int:

@@ -77,7 +77,7 @@ class SyncParams:
         1, "fewest updates with which a round closes, and from which a step is made", minimum=1, maximum=_MAX_COUNT
     )
     # Two thirds, rounded down so that 2 of 3 are enough. If fewer than a third of the trainers attack, most of any two
-    # thirds are honest. A higher share would not let a chain lose a third of its trainers (ADR 105).
+    # thirds are honest. A higher share would not let a chain lose a third of its trainers.
     min_attendance_ppm: int = declare(
         666_666,
         "share of the established trainers that have not left whose updates a round needs, even after its deadline; at "

@@ -51,7 +51,7 @@ class TrustParams:
         is_rare=True,
         read_if=(unless("trust", *POLICIES),),
     )
-    # With 3, attackers refilled their reserve in one honest round of three, and stalled the chain (ADR 103).
+    # With 3, attackers refilled their reserve in one honest round of three, and stalled the chain.
     cap: int = declare(
         2 * PPM,
         "highest trust; under penalty, trust above 100% is a reserve, and the lowest trust is minus this value",
@@ -292,7 +292,7 @@ def compute_length_factors(params: WeightParams) -> dict[bytes, int]:
     """Return by how much each agreed size raises the bound on its trainer's updates, in 1e-6 (AGG-W10).
 
     A large site takes more steps in an epoch. Its steps point in different directions, so the length of their sum grows
-    with about the square root of their number, or less (ADR 43).
+    with about the square root of their number, or less.
     """
     sizes = get_agreed_sizes(params)
     if not sizes:

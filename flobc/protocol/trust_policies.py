@@ -30,7 +30,7 @@ from flobc.protocol.trust import (
 RETURN_RATE_PPM = 500_000
 """Under ``penalty``, trust that is not negative moves this share of its way back to 1 in each round (TRUST-20).
 
-So small lasting harm costs a part of the weight. Without this, honest sites with few classes lost all of it (ADR 103).
+So small lasting harm costs a part of the weight. Without this, honest sites with few classes lost all of it.
 """
 _NEWCOMER_TRUST = 500_000
 """Above 0, so that a newcomer's first update counts, and below the trust of a member."""

@@ -1,4 +1,4 @@
-"""One chain on an emulated Arm, on the stand-in for a GPU, and with the lowest versions of libraries (ADR 117)."""
+"""One chain on an emulated Arm, on the stand-in for a GPU, and with the lowest versions of libraries."""
 
 import json
 import os

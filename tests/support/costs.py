@@ -1,4 +1,4 @@
-"""The pytest options ``--costs`` and ``--budget``: what each test costs, and what all of them may cost (ADR 59).
+"""The pytest options ``--costs`` and ``--budget``: what each test costs, and what all of them may cost.
 
 Servers and services detach themselves from the test that started them, so the operating system does not add their CPU
 time to the test's. Instead, each worker puts its process id into the environment, which they inherit, and the process

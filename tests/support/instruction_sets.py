@@ -1,4 +1,4 @@
-"""The variables with which a process computes like another kind of processor, at no cost (ADR 117)."""
+"""The variables with which a process computes like another kind of processor, at no cost."""
 
 import platform
 

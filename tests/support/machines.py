@@ -1,4 +1,4 @@
-"""Other machines on this one: a stand-in for a GPU, an emulated Arm, and the lowest versions (ADR 117)."""
+"""Other machines on this one: a stand-in for a GPU, an emulated Arm, and the lowest versions."""
 
 import importlib.metadata
 import os

@@ -1,4 +1,4 @@
-"""Each installation works without the extras that it lacks, and a missing extra is one sentence (ADR 40).
+"""Each installation works without the extras that it lacks, and a missing extra is one sentence.
 
 ``make test-base`` checks a real installation. Here, ``None`` in ``sys.modules`` makes an import fail instead.
 """

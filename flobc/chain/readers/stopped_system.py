@@ -2,7 +2,7 @@
 
 Theory of operation: Redis's files have what the ledgers served: blocks, states, checkpoints and the newest models.
 Reading them needs no consensus rule, so every later release can do it. Kafka's files add the log and older payloads
-for callers that ask for them. No server is started and no file changed (ADR 23).
+for callers that ask for them. No server is started and no file changed.
 
 After a crash, Redis can lack the newest blocks. The validators' last seals show this, and the missing blocks are then
 computed from the log. If there is no log, the reader says where its chain ends.

@@ -1,4 +1,4 @@
-"""``flobc docs``: show a page of the documentation that is installed with FLoBC (ADR 58).
+"""``flobc docs``: show a page of the documentation that is installed with FLoBC.
 
 Messages name pages by this command, because it works without a network and without a copy of the repository.
 """

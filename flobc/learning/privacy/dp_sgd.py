@@ -30,7 +30,7 @@ from flobc.numerics.numba_support import Float32s, Int64s, kernel
 STEPS = 1 << 20
 """The largest norm of an example's gradient, in whole numbers. With more steps, rounding changes the gradient less."""
 _EXAMPLES_PER_NOISE = 17
-"""Fitted to the best learning rates of simulated trainings (ADR 25)."""
+"""Fitted to the best learning rates of simulated trainings, which fall as the noise grows."""
 
 
 @dataclass(frozen=True)

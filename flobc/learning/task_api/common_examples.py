@@ -20,7 +20,7 @@ from flobc.errors import DataError, UsageError
 from flobc.learning.task_api.task import DatasetExamples, Examples, Indices, list_arrays, map_arrays
 
 EXAMPLES_PER_CLASS = 20
-"""Few enough for people to review. With 5, attackers that train on them cost twice as many points (ADR 103)."""
+"""Few enough for people to review. With 5, attackers that train on them cost twice as many points."""
 FILE_NAME = "common-examples.npz"
 """Name of their file, which lies beside the genesis."""
 

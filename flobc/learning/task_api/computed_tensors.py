@@ -3,7 +3,7 @@
 Theory of operation: the maker of a chain computes them once. Their bytes travel as a second vector beside the first
 model, and every export gets these bytes. A node must know whether it has the chain's model before it can fetch
 anything, and a site even before it consents. So the genesis also has a *sketch* of each: a few sums, which change
-little if the tensor does, and are compared with the same tolerance (ADR 115).
+little if the tensor does, and are compared with the same tolerance.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""How much a validator computes with a large model (JOINT-3, ADR 69)."""
+"""How much a validator computes with a large model (JOINT-3)."""
 
 import math
 
@@ -14,11 +14,11 @@ LARGE_FROM = 1 << 23
 ResNet-18 has more.
 """
 SMALLEST_SAMPLE = 24
-"""The attack search has judged this size (ADR 69)."""
+"""A handful of examples can put an honest trainer last. With this many, the attack search finds no collapse."""
 _TRAINED_PER_SAMPLED = 8
 """A sampled example costs up to 3.5 trained ones in the first round, and 1.5 later. This keeps both below a half."""
 LARGEST_SAMPLE = 128
-"""Scoring does not grow with a round beyond this. It reaches the accuracy of 400 examples; 64 do not (ADR 113)."""
+"""Scoring does not grow with a round beyond this. It reaches the accuracy of 400 examples; 64 do not."""
 _SAMPLE_FOR_EPOCHS = 64
 """A validator does not know the trainers' shards. This is the share of one with about 500 examples."""
 _UNKNOWN_BATCH = 8

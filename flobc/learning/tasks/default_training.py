@@ -1,4 +1,4 @@
-"""How a no-code model is trained, unless it is pretrained. ADR 60 has the measurements behind the numbers.
+"""How a no-code model is trained, unless it is pretrained.
 
 Trainers take a few SGD steps, so that the mean of their updates is close to what pooled data would give. The
 server's momentum and many rounds do the rest. A local Adam moves each coordinate about equally far, so the mean acts as

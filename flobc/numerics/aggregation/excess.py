@@ -10,7 +10,7 @@ pass by clipping its largest numbers. With a division by the square, the noise o
 
 The scaled magnitudes are integers, and their squares sum to less than 2^54. So all sums are exact in any order.
 
-ADR 45 compares this measure with published defences.
+docs/development/design/scoring-and-trust.md says why published defences are not used instead.
 """
 
 import threading

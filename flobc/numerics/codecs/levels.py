@@ -12,7 +12,7 @@ from flobc.numerics.codecs.quantization import LARGEST_PATTERN, MIN_PATTERN, Enc
 from flobc.numerics.numba_support import Float32s, Int32s, kernel, view_part
 
 MAX_GAIN = 4 / 3
-"""The gain of a block that keeps 3/4 of its energy. With 2, the few entries of ``sparse`` overshoot (ADR 114)."""
+"""The gain of a block that keeps 3/4 of its energy. With 2, the few entries of ``sparse`` overshoot."""
 _LARGEST_LEVEL = float(np.int32(LARGEST_PATTERN - (1 << 16)).view(np.float32))
 
 

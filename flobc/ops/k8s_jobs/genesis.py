@@ -1,6 +1,6 @@
 """Creates a chain's genesis and keys, and stores them in Kubernetes.
 
-Two Jobs do this (ADR 116). The first refuses wrong values, and stores the keys and the volume claim of the first
+Two Jobs do this. The first refuses wrong values, and stores the keys and the volume claim of the first
 validator. The second mounts that claim, leaves the first model there, and stores the genesis. The other validators
 fetch the model. The second Job builds the chain again, because the first has no place where a model could wait.
 

@@ -1,4 +1,4 @@
-"""Turns a chain's backstop off during a load test, and on again afterwards (ADR 99).
+"""Turns a chain's backstop off during a load test, and on again afterwards.
 
 Once a model has converged, the backstop repeats scoring passes and cancels steps, and more often with more trainers.
 Rounds would then differ in their work, and the test would measure the age of the chain.

@@ -1,7 +1,7 @@
 """Turns the measurements of a load test into a scenario, so that simulated rounds take as long as the real ones.
 
 A synchronous round has two parts. First the trainers compute, which their metrics measure. Then they wait for the next
-block. This wait is fitted as a fixed time, plus a time for each update and one for each validator (ADR 95).
+block. This wait is fitted as a fixed time, plus a time for each update and one for each validator.
 """
 
 import statistics

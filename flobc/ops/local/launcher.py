@@ -1,4 +1,4 @@
-"""Starts many services on one machine, which share their libraries (ADR 52).
+"""Starts many services on one machine, which share their libraries.
 
 Theory of operation: most of a small node's time and memory goes into imports and kernels that all nodes have in
 common. A short-lived process loads them once, and forks each service. It runs no task code, reads no key, opens no

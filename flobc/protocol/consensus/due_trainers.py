@@ -5,7 +5,8 @@ it could make a few attackers the majority. A round stops waiting for a silent t
 rounds this trainer is not active either. But silence is what the broker can cause, so it never ends being due. Only a
 trainer's own signed leave does, or a fault of its own, or a plan.
 
-Newcomers are not due, or anyone who may join could stop the chain by doing nothing. ADR 105 explains the design.
+Newcomers are not due, or anyone who may join could stop the chain by doing nothing.
+docs/development/design/consensus.md has the rejected alternatives.
 """
 
 from collections.abc import Mapping, Sequence

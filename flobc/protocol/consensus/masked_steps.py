@@ -18,7 +18,7 @@ from flobc.protocol.consensus.state import ChainState, CoreState
 from flobc.protocol.joint_scoring import RecentLosses, compute_limit, count_doubted, read_loss
 
 CEILING_DIVISOR = 8
-"""A validator gives up at most its progress divided by this number. Learning two new digits took a 15th (ADR 71)."""
+"""A validator gives up at most its progress divided by this number. Learning two new digits took a 15th."""
 
 
 def is_masked_step_refused(

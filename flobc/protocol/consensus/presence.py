@@ -8,7 +8,8 @@ answers, and rounds still wait for it. If it has not answered after a short grac
 The status never enters trust, probation or weights. Absent trainers stay active for as long as silent ones do, so the
 limits on the other trainers' weights and norms still count them.
 
-ADR 46 explains the design. A suspicion that a member can refute comes from SWIM (Das, Gupta and Motivala, DSN 2002).
+A suspicion that a member can refute comes from SWIM (Das, Gupta and Motivala, DSN 2002).
+docs/development/design/consensus.md has the rejected alternatives.
 """
 
 from collections.abc import Mapping, Sequence

@@ -12,7 +12,7 @@ Theory of operation: a plan passes through four stages, all inside the running c
 
 *Why it is safe.* Only one header per height is ever certified, and an honest validator seals a block only after its
 parent is certified. So all honest validators agree on who certifies each height, and the quorums of two configurations
-never decide the same height. ADR 9 has the full argument.
+never decide the same height. docs/development/design/consensus.md has the full argument.
 
 The design follows the change of validators in CometBFT, and etcd's members that catch up before they vote.
 """

@@ -5,7 +5,7 @@ every update on which a quorum has voted is decided, in this order:
 
 - The votes say whether its payload is faulty. If the chain scores updates alone, their median also accepts or rejects
   it. Of each trainer's accepted updates, only the newest stays. Payloads are never compared, or a trainer could
-  displace an update by copying it (ADR 110).
+  displace an update by copying it.
 - Trainers that missed the deadline become overdue (``presence.py``).
 - The weights of accepted updates are computed from the trust *before* this round (``update_weights.py``).
 - If the chain scores updates jointly, validators now assess them together (``scoring_phase.py``). This takes more

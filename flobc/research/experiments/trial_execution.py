@@ -1,4 +1,4 @@
-"""Compute trials, on this machine or through any ``concurrent.futures.Executor`` (ADR 35).
+"""Compute trials, on this machine or through any ``concurrent.futures.Executor``.
 
 Either way, each trial gets a new process. So a killed process loses only its trial, its peak memory is that of the
 trial, and trials never share torch's global random generator.

@@ -1,4 +1,4 @@
-"""Show omniscient attackers the updates that honest trainers really publish (ADR 90).
+"""Show omniscient attackers the updates that honest trainers really publish.
 
 Theory of operation: an attacker trains like any trainer, and then waits. The adversary watches the updates that
 reach the validators. As soon as the round would close with these and the waiting attackers, or its deadline is near,

@@ -1,4 +1,4 @@
-"""Refuse an experiment that cannot run as asked, and say where a finished one differs from its settings (ADR 90)."""
+"""Refuse an experiment that cannot run as asked, and say where a finished one differs from its settings."""
 
 from collections.abc import Iterator
 

@@ -3,7 +3,7 @@
 =====================  ==========================================================================================
 what leaves            rule
 =====================  ==========================================================================================
-a schema               ``flobc.studies.site.proposal_disclosure`` applies both in the researcher's command (ADR 63)
+a schema               ``flobc.studies.site.proposal_disclosure`` applies both in the researcher's command
 updates                ``judge_check`` refuses too few patients, and ``find_refusal`` keeps the budget
 a validator's losses   ``may_validate``
 an error               ``describe_misfit``: one word

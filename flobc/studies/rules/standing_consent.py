@@ -17,7 +17,7 @@ QUOTA_S = 7 * 24 * 3600
 MAX_IDLE_S = 8 * 24 * 3600
 """A member's studies may hold slots this long without a result: the default week for answers, and a day to start."""
 MAX_MEASURED_MODELS = 4
-"""Each model's metrics are further equations for the same patients. ADR 86 has what they reveal together."""
+"""Each model's metrics are further equations for the same patients. A few dozen reveal a rare patient's outcome."""
 
 
 def list_pauses(state: SiteState, dataset: str) -> dict[str, str]:

@@ -36,7 +36,7 @@ logger = logging.getLogger(__name__)
 _MAX_BYTES = MAX_RECORD_BYTES * 4 // 5
 """The rest of a proposal is for its code and schema. Ten classes of colour images with 32x32 pixels fit."""
 _FEWER_PER_CLASS = 10
-"""If the examples are too large, each class keeps this many. Fewer would protect much less (ADR 103)."""
+"""If the examples are too large, each class keeps this many. Fewer would protect much less."""
 _MAX_UNPACKED_BYTES = 100 * MAX_RECORD_BYTES
 """Honest examples hardly shrink tenfold. A small hostile archive must not fill the steward's memory."""
 

@@ -1,4 +1,4 @@
-"""The HTTP proxy through which studies and jobs open all their connections (ADR 64).
+"""The HTTP proxy through which studies and jobs open all their connections.
 
 Theory of operation:
 - *In*: CONNECT requests. Each study or job has its own login, which ends when it stops.

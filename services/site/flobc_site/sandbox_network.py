@@ -1,4 +1,4 @@
-"""Connects a sandbox, whose network has only a loopback device, with the site (ADR 64).
+"""Connects a sandbox, whose network has only a loopback device, with the site.
 
 Theory of operation: a socket stays in the network in which it was created, whichever process holds it. So
 ``sandbox_entry.py`` creates sockets in the sandbox, and sends them to the site. The site serves its proxy on such a

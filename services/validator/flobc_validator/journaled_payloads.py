@@ -1,4 +1,4 @@
-"""A validator's payloads, of which those in its journal outlast their deletion (ADR 113)."""
+"""A validator's payloads, of which those in its journal outlast their deletion."""
 
 import threading
 from collections.abc import Collection

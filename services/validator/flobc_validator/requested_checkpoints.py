@@ -1,4 +1,4 @@
-"""Limits the checkpoints that a validator stores because a client asks for a vector of the newest block (ADR 113)."""
+"""Limits the checkpoints that a validator stores because a client asks for a vector of the newest block."""
 
 import threading
 import time

@@ -1,4 +1,4 @@
-"""The newest vectors in a scoring process: they follow the certified blocks, and are stored on request (ADR 113)."""
+"""The newest vectors in a scoring process: they follow the certified blocks, and are stored on request."""
 
 import logging
 from collections.abc import Iterable, Sequence

@@ -1,6 +1,6 @@
 """Tell the frozen tensors that a module's code has computed from those that it has read from a checkpoint.
 
-torch does not record where a tensor's values come from, so this follows rules (ADR 115):
+torch does not record where a tensor's values come from, so this follows rules:
 
 - The backbone of a pretrained transformers model has read its tensors, and so has any part with a large frozen base.
 - Quantisation and adapters such as PiSSA compute new weights from such a base. These are too large to travel.

@@ -2,7 +2,7 @@
 
 Theory of operation: a new chain rehearses its export. It moves the weights, writes them, builds or loads the model
 again with another seed, and compares outputs. A task with a file is also built in a new process, because its code may
-compute other values at each import (ADR 68).
+compute other values at each import.
 """
 
 import copy

@@ -11,7 +11,7 @@ def freeze_statistics[Module: nn.Module](module: Module) -> Module:
     """Let all BatchNorm layers keep their running statistics, and use them in training too.
 
     Use this for a pretrained model. Otherwise each trainer normalises by its own batches, and the mean of the trainers'
-    statistics does not fit the mean of their weights (ADR 37). Frozen statistics are not sent, and they allow
+    statistics does not fit the mean of their weights. Frozen statistics are not sent, and they allow
     differential privacy. The layers' weights and biases are still trained.
 
     Zhong et al. 2023 (arXiv 2303.06530) freeze the statistics after a first phase. Here, that is the pretraining.

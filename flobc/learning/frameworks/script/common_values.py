@@ -1,4 +1,4 @@
-"""Classes and statistics that are the same at all sites. They are in a file beside the script (ADR 83).
+"""Classes and statistics that are the same at all sites. They are in a file beside the script.
 
 Theory of operation: a script takes each value from the file. If the file lacks it, the script continues with its
 own value and reports a summary. The maker of a chain pools the summaries of the data that it has, writes the file, and

@@ -1,4 +1,4 @@
-"""What a script's model computes with seeded weights and a seeded batch. Sites compare these outputs (ADR 119).
+"""What a script's model computes with seeded weights and a seeded batch. Sites compare these outputs.
 
 Theory of operation: a constant can hide in any attribute, closure or global variable, but it matters only if it changes
 an output. So each script fills its model and a batch of the usual form with the same seeded numbers, runs its own

@@ -1,4 +1,4 @@
-"""Choose the next attack to try: first the known strong ones, then those that Optuna proposes (ADR 42).
+"""Choose the next attack to try: first the known strong ones, then those that Optuna proposes.
 
 Optuna changes most options at once, and one wrong option can spoil a strong attack. So every second trial is the worst
 attack so far, with only a few of the proposed values.
