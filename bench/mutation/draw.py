@@ -62,7 +62,10 @@ def find_mutations(path: Path, operators: list[Operator]) -> Iterator[Mutation]:
 
 
 def is_python(source: str) -> bool:
-    """Return whether a mutant has valid syntax (findings/cosmic-ray-counts-syntax-errors.sh)."""
+    """Return whether a mutant has valid syntax.
+
+    cosmic-ray takes the ``**`` in a dictionary and a bare ``*`` for operators, and counts the broken mutants as killed.
+    """
     try:
         ast.parse(source)
     except SyntaxError:

@@ -393,8 +393,8 @@ def test_stopping_lets_a_stream_under_way_finish(stores: ServedChain) -> None:
 
     with ThreadPoolExecutor(3) as executor:
         try:
-            # gRPC closes a connection when its last call has written, which can lose what the client has not read yet
-            # (findings/grpc-graceful-stop-cuts-slow-readers.sh). So another call keeps the connection open.
+            # gRPC closes a connection when its last call has written, which can lose what the client has not read yet.
+            # So another call keeps the connection open.
             executor.submit(client.get_state, stores.chain.state.head.header.state)
             actual = executor.submit(client.get_model, stores.genesis.initial_model)
             wait_until(lambda: states.called.is_set() and models.called.is_set())

@@ -184,6 +184,7 @@ class ServiceServer:
     async def _shut_down(self, grace_s: float) -> None:
         await self._health.enter_graceful_shutdown()
         self._before_stop()
+        # gRPC can drop the end of a finished stream here if the link is slow, so clients resume at another server.
         await self._server.stop(grace_s)
         self._stopped.set()
 

@@ -10,6 +10,7 @@ from flwr.serverapp.strategy import FedAvg
 client, server = ClientApp(), ServerApp()
 
 
+# As a mod of the whole ClientApp, it would turn each reply to an evaluation into an error.
 @client.train(mods=[LocalDpMod(clipping_norm=1.0, sensitivity=0.1, epsilon=1.0, delta=1e-5)])
 def train(message, context):
     """Add a constant that is far below the noise; the mod cannot clip an update of length 0."""
