@@ -64,6 +64,9 @@ def list_constants(module: nn.Module) -> dict[str, object]:
 def digest_unsaved(module: nn.Module, *, with_floats: bool = False) -> dict[str, bytes]:
     """Return a digest of each tensor and array that a module holds outside its state dict, by attribute path.
 
+    Equal weights do not make equal models: ``.to(torch.bfloat16)`` also rounds a Llama's rotary frequencies, but
+    loading it in that dtype does not.
+
     With ``with_floats``, attributes that are floats or lists of floats are included. The result has the form of
     ``ModelInfo.constants``.
     """
