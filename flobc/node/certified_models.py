@@ -4,9 +4,11 @@ from collections.abc import Callable
 from functools import partial
 
 from flobc.errors import NotFoundError
-from flobc.learning.learners.models import Model
 from flobc.learning.task_api.task import Vector
 from flobc.node.memo import ByteBoundedMemo
+from flobc.numerics.codecs.placed_updates import apply_placed
+from flobc.numerics.codecs.steps import StepCoding
+from flobc.numerics.handles import Model
 from flobc.ports.stores import ModelStore
 
 _PLACED_MODELS = 2
@@ -49,6 +51,12 @@ class CertifiedModels:
         """Return the model ``vector`` where the learners compute. It is copied there only once."""
         placed = None if self._place is None else self._placed.get(digest, partial(self._place, vector))
         return vector if placed is None else placed
+
+    def place_by_step(self, coding: StepCoding, parent: bytes, step: bytes, digest: bytes, vector: Vector) -> None:
+        """Place the model ``vector`` by applying its step on the device, if the model ``parent`` is there."""
+        placed_parent = self._placed.get(parent, lambda: None) if parent in self._placed else None
+        if placed_parent is not None and (placed := apply_placed(coding, placed_parent, step, vector)) is not None:
+            self._placed.put(digest, placed)
 
     def remember(self, digest: bytes, model: Vector) -> None:
         """Cache a model that was just computed, because the next round starts from it."""

@@ -27,7 +27,6 @@ import numpy as np
 
 from flobc.errors import TransientError, UsageError
 from flobc.host.process_pool import WorkerDied
-from flobc.learning.learners.models import Model, read_vector
 from flobc.learning.learners.port import Learner
 from flobc.learning.task_api.common_examples import CommonExamples
 from flobc.learning.task_api.task import Evaluation, Examples, TrainSettings, Vector
@@ -40,6 +39,7 @@ from flobc.node.novelty import PublicDirections
 from flobc.node.reference_data import ReferenceData
 from flobc.node.seeds import derive_seed
 from flobc.numerics.directions import Direction, Reference, build_zero_direction, find_direction, sketch_direction
+from flobc.numerics.handles import DeviceModel, Model
 from flobc.numerics.numba_support import Float64s
 from flobc.numerics.sketches import remove_span
 from flobc.numerics.spare_arrays import allocate
@@ -356,11 +356,11 @@ class References:
     ) -> Direction:
         """Train a model briefly, and return the direction in which its parameters move, without running statistics."""
         num_parameters = self._engine.coding.layout.trained
-        trained = train_briefly(learner, self._engine.models.place(start.digest, start.model), settings, seed)
+        model = self._engine.models.place(start.digest, start.model)
+        trained = train_briefly(learner, model, settings, seed)
+        origin = model if isinstance(trained, DeviceModel) else start.model
         with spread():
-            return find_direction(
-                start.model[:num_parameters], read_vector(trained[:num_parameters]), adds_signs=adds_signs
-            )
+            return find_direction(origin[:num_parameters], trained[:num_parameters], adds_signs=adds_signs)
 
 
 def _to_plain_sgd(settings: TrainSettings) -> TrainSettings:

@@ -281,6 +281,9 @@ class LearningEngine:
 
             if self._steps is not None and aggregated.result.model_step is not None:
                 self._steps.put(aggregated.result.model_step, aggregated.step)
+            self.models.place_by_step(
+                self._arithmetic.steps, parent.model, aggregated.step, aggregated.result.model, aggregated.model
+            )
             aggregated = replace(aggregated, step=b"")
             if not self._saves_memory:
                 return aggregated

@@ -11,7 +11,6 @@ from dataclasses import dataclass, field, replace
 import numpy as np
 
 from flobc.errors import PayloadFault
-from flobc.learning.learners.models import Model, read_vector
 from flobc.learning.learners.port import Learner, Trained, TrainJob
 from flobc.learning.privacy.dp_sgd import Mechanism
 from flobc.learning.privacy.secret_seed import SecretSeed
@@ -21,8 +20,11 @@ from flobc.learning.task_api.task import TrainSettings, Vector
 from flobc.node.certified_models import CertifiedModels
 from flobc.node.masked_updates import find_masked_coding
 from flobc.numerics.codecs.chunking import EncodedUpdate, decode_update, encode_update
+from flobc.numerics.codecs.placed_updates import encode_placed
 from flobc.numerics.codecs.quantization import EncoderInput, encode_floats
+from flobc.numerics.codecs.steps import StepCoding
 from flobc.numerics.flat_vectors import NO_MODEL, NOTHING, BaseModel
+from flobc.numerics.handles import Model, read_vector
 from flobc.numerics.numba_support import checked
 from flobc.protocol.consensus.trainer_sampling import count_sample
 from flobc.protocol.genesis import Genesis
@@ -97,7 +99,7 @@ class Training:
     settings: TrainSettings
     seed: int
     encodes: bool = False
-    load_residual: Callable[[], Vector | None] = load_nothing
+    load_residual: Callable[[], Model | None] = load_nothing
     ahead: bool = False
     continues: bool = True
     secret: bytes = field(default=b"", repr=False)
@@ -171,9 +173,9 @@ def train_updates(
     for training in trainings:
         result = results.popleft()  # so that each model is freed as soon as it is encoded
         if training.is_stopped(result.steps):
-            trained = TrainedUpdate(read_vector(result.model), None, is_stopped=True)
+            trained = TrainedUpdate(read_vector(result.model) if training.continues else None, None, is_stopped=True)
         else:
-            trained = finish_training(coding, base, training, read_vector(result.model))
+            trained = finish_training(coding, base, training, result.model, placed)
         updates.append(
             replace(trained, state=result.state, examples=result.examples, loss=result.loss, steps=result.steps)
         )
@@ -212,32 +214,42 @@ class TrainingEngine:
         """
         digest = trainings[0].model
         base = self.models.get(digest)
-        return base, self.compute(self.coding, base, self.models.place(digest, base), trainings)
+        placed = self.models.place(digest, base) if self.coding.mechanism is None else base  # the host takes that step
+        return base, self.compute(self.coding, base, placed, trainings)
 
 
-def finish_training(coding: UpdateCoding, base: Vector, training: Training, vector: Vector) -> TrainedUpdate:
+def finish_training(
+    coding: UpdateCoding, base: Vector, training: Training, model: Model, placed: Model
+) -> TrainedUpdate:
     """Return a trained vector together with its update.
 
     Args:
         coding: How the chain's updates are encoded.
         base: The certified model on which the update is based, of shape (D,).
         training: Says whether to encode an update, and whether the vector is needed afterwards.
-        vector: The trained model, of shape (D,).
+        model: The trained model. It comes to the host only if it is needed there.
+        placed: ``base`` where the learner computes.
 
     Returns:
         The result. Its update is None if ``training`` does not request one, or if the numbers cannot be encoded.
     """
     if not training.encodes:
-        return TrainedUpdate(vector, None)
+        return TrainedUpdate(read_vector(model), None)
 
-    # The candidate (the model that validators score) gets a new array, because the task may still use ``vector``.
-    candidate = np.empty(coding.layout.size, np.float32) if training.ahead else None
     try:
         residual = training.load_residual()
-        update = make_update(coding, base, vector, subtracted=base, residual=residual, candidate=candidate)
+        update = None
+        if coding.masked is None and not training.ahead:
+            chunks = StepCoding(coding.layout, coding.codec, coding.chunk_size)
+            update = encode_placed(chunks, model, base, placed, residual, chunk_digest if coding.is_open else None)
+        if update is None:
+            model = read_vector(model)
+            # The candidate (the model that validators score) gets a new array, because the task may still use its own.
+            candidate = np.empty(coding.layout.size, np.float32) if training.ahead else None
+            update = make_update(coding, base, model, subtracted=base, residual=residual, candidate=candidate)
     except PayloadFault:
         update = None
-    return TrainedUpdate(vector if training.continues else None, update)
+    return TrainedUpdate(read_vector(model) if training.continues else None, update)
 
 
 def make_update(
@@ -245,7 +257,7 @@ def make_update(
     base: Vector,
     vector: Vector,
     subtracted: Vector | None,
-    residual: Vector | None,
+    residual: Model | None,
     *,
     candidate: Vector | None,
 ) -> EncodedUpdate:
@@ -284,7 +296,7 @@ def make_update(
         coding.codec,
         coding.chunk_size,
         base=subtracted,
-        residual=residual,
+        residual=None if residual is None else read_vector(residual),
         overwrite_residual=True,
         digest=chunk_digest if coding.is_open else None,
         base_model=base_model,

@@ -18,6 +18,7 @@ from flobc.errors import DataError
 from flobc.learning.task_api.task import Vector
 from flobc.node.retention import is_large
 from flobc.node.step_replay import StepReplay
+from flobc.numerics.codecs.steps import StepCoding
 from flobc.ports.ledger_client import MAX_PAGE, LedgerPeer
 from flobc.ports.step_prefetch import StepPrefetch, fetch_step
 from flobc.protocol.blocks import Header, compute_header_digest
@@ -63,6 +64,9 @@ class ModelUpdater:
         ledger: Gives headers, steps and whole models.
         saved: Where the model survives a restart. By default, it is only in memory.
         on_fetch: Called with ``step`` or ``model`` and the size in bytes of everything that came from a ledger.
+
+    Attributes:
+        on_step: Called like ``CertifiedModels.place_by_step`` when a single step has led to a certified model.
     """
 
     def __init__(
@@ -78,6 +82,7 @@ class ModelUpdater:
         self._on_fetch = on_fetch
         self._replay = StepReplay(genesis)
         self._coding = self._replay.coding
+        self.on_step: Callable[[StepCoding, bytes, bytes, bytes, Vector], None] = lambda *_: None
 
         self._lock = threading.Lock()
         self._save_lock = threading.Lock()
@@ -173,7 +178,11 @@ class ModelUpdater:
         def fetch(digest: bytes) -> bytes | None:
             return fetch_step(self._ledger, digest, self._coding.size_bytes, self._prefetch)
 
+        only_step = None
+
         def count(step: bytes | None) -> bytes | None:
+            nonlocal only_step
+            only_step = step if len(digests) == 1 else None
             if step is not None:
                 self._on_fetch("step", len(step))
             return step
@@ -186,6 +195,9 @@ class ModelUpdater:
             if model is None:
                 executor.shutdown(cancel_futures=True)
                 logger.info("the ledgers lack a step after block %d; fetching the whole model", last.header.height)
+
+        if model is not None and only_step is not None:
+            self.on_step(self._coding, last.header.model, only_step, head.model, model)
         return model
 
     def _list_steps(self, last: Header, head: Header) -> list[bytes] | None:

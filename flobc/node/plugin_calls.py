@@ -12,10 +12,10 @@ from typing import Any
 
 import numpy as np
 
-from flobc.learning.learners.models import read_vector
 from flobc.learning.learners.port import Learner
 from flobc.learning.task_api.task import Examples, TrainSettings, Vector
 from flobc.numerics.flat_vectors import UpdateRows
+from flobc.numerics.handles import read_vector
 from flobc.numerics.numba_support import Float32s
 from flobc.protocol.blocks import Body, Header
 from flobc.protocol.consensus.rule_inputs import describe_updates

@@ -20,12 +20,12 @@ import numpy.typing as npt
 
 from flobc.errors import TransientError
 from flobc.host.process_pool import WorkerDied
-from flobc.learning.learners.models import Model, read_vector
 from flobc.learning.learners.port import Learner
 from flobc.learning.task_api.common_examples import EXAMPLES_PER_CLASS, CommonExamples, read_arrays
 from flobc.learning.task_api.task import Examples, Indices, TrainSettings, concatenate
 from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.learning.task_api.validation_budget import sample_evenly
+from flobc.numerics.handles import Model, read_vector
 from flobc.protocol.genesis import Genesis
 
 _TEST_STEPS = 40

@@ -30,6 +30,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
+from typing import cast
 
 import numpy as np
 
@@ -47,6 +48,7 @@ from flobc.node.payload_encryption import build_context, encrypt_chunks
 from flobc.node.seeds import derive_seed
 from flobc.numerics.codecs.chunking import EncodedUpdate
 from flobc.numerics.codecs.quantization import decode_floats
+from flobc.numerics.handles import Model
 from flobc.numerics.thread_pool import for_each
 from flobc.ports.stores import LocalStateStore, ModelStore, Payload
 from flobc.ports.telemetry import mark
@@ -279,7 +281,8 @@ class TrainerNode:
 
         self._residuals = spec.residuals if context.engine.coding.codec.error_feedback else None
         self._residual_header: UpdateHeader | None = None  # the update whose residual enters the next ones
-        self._load_residual: Callable[[], Vector | None] = load_nothing
+        self._load_residual: Callable[[], Model | None] = load_nothing
+        self._placed_residuals: dict[bytes, Model] = {}  # by update id; a store in files would return host arrays
 
         self._last_presence: Presence | None = None  # the last one that was sent
         self._has_finished = spec.has_finished
@@ -541,17 +544,18 @@ class TrainerNode:
 
         chosen = rules.choose_residual(self._state, [self._last_headers[k] for k in sorted(self._last_headers)])
         self._residual_header = chosen
-        if chosen is None:
-            self._residuals.keep_only(frozenset())
-        else:
-            self._residuals.keep_only(frozenset({chosen.update_id}))
+        kept = frozenset() if chosen is None else frozenset({chosen.update_id})
+        self._residuals.keep_only(kept)
+        self._placed_residuals = {key: self._placed_residuals[key] for key in kept if key in self._placed_residuals}
+        if chosen is not None:
             self._load_residual = partial(self._read_residual, self._residuals, chosen)
 
-    def _read_residual(self, residuals: ModelStore, header: UpdateHeader) -> Vector | None:
+    def _read_residual(self, residuals: ModelStore, header: UpdateHeader) -> Model | None:
         """Return an update's residual, or None if it is lost. This runs on a worker thread."""
-        residual = None
-        with contextlib.suppress(DataError, OSError):
-            residual = residuals.get(header.update_id)
+        residual = self._placed_residuals.get(header.update_id)
+        if residual is None:
+            with contextlib.suppress(DataError, OSError):
+                residual = residuals.get(header.update_id)
         if residual is not None and len(residual) == self._context.engine.coding.layout.size:
             return residual
 
@@ -563,13 +567,17 @@ class TrainerNode:
             )
         return None
 
-    def _store_residual(self, header: UpdateHeader, residual: Vector | None) -> None:
+    def _store_residual(self, header: UpdateHeader, residual: Model | None) -> None:
         if self._residuals is None or residual is None:
             return
 
-        residual.flags.writeable = False  # a store may return this array, and several updates may start with it
+        if isinstance(residual, np.ndarray):
+            residual.flags.writeable = False  # a store may return this array, and several updates may start with it
+        else:
+            self._placed_residuals[header.update_id] = residual
         try:
-            self._residuals.put(header.update_id, residual)
+            # A store in memory keeps a handle as it is, and one in files reads it.
+            self._residuals.put(header.update_id, cast(Vector, residual))
         except OSError as error:
             logger.error("Cannot store the residual of an update (%s), which slows learning; free disk space.", error)
 

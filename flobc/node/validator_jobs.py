@@ -9,7 +9,6 @@ from contextlib import suppress
 import numpy as np
 
 from flobc.errors import NotFoundError, UsageError
-from flobc.learning.learners.models import Model
 from flobc.learning.learners.port import Learner
 from flobc.learning.task_api.common_examples import CommonExamples
 from flobc.learning.task_api.task import Evaluation, Vector
@@ -22,6 +21,7 @@ from flobc.node.novelty import PublicDirections
 from flobc.node.plugin_calls import build_train
 from flobc.node.seeds import derive_seed
 from flobc.numerics.directions import Reference
+from flobc.numerics.handles import Model
 from flobc.protocol.blocks import Header
 from flobc.protocol.chain_metric import NO_METRIC
 from flobc.protocol.consensus.state import ClosedRound

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 import numpy as np
 import numpy.typing as npt
 
+from flobc.numerics.handles import DeviceModel, Model, RoundedChange, read_vector
 from flobc.numerics.numba_support import Float32s, Float64s, kernel, read_only
 from flobc.numerics.sketches import Sketcher
 from flobc.numerics.spare_arrays import allocate
@@ -22,8 +23,8 @@ from flobc.numerics.thread_pool import for_each, split_into_tiles
 type Int8s = npt.NDArray[np.int8]
 
 _BLOCK = 256
-_LARGEST_MANTISSA = 127
-_SMALLEST_PEAK = 2.0**-100
+LARGEST_MANTISSA = 127
+SMALLEST_PEAK = 2.0**-100
 """A block of smaller numbers counts as 0, because the inverse of its unit would not be a float32."""
 
 
@@ -69,7 +70,7 @@ def build_zero_direction(size: int) -> Direction:
     return Direction(np.zeros(size, np.int8), np.zeros(math.ceil(size / _BLOCK)))
 
 
-def find_direction(origin: Float32s, end: Float32s, *, adds_signs: bool = False) -> Direction:
+def find_direction(origin: Model, end: Model, *, adds_signs: bool = False) -> Direction:
     """Return the direction of the change from one vector to another, or zeros if that is not finite.
 
     Args:
@@ -77,10 +78,12 @@ def find_direction(origin: Float32s, end: Float32s, *, adds_signs: bool = False)
         end: Where it ends, float32[T].
         adds_signs: Whether to add the signs of the change, scaled to the same length as the change.
     """
+    if isinstance(end, DeviceModel) and (change := end.round_change(origin, adds_signs=adds_signs)) is not None:
+        return _normalise(change)
 
     def read_change(start: int, stop: int) -> Float32s:
         with np.errstate(all="ignore"):
-            return np.subtract(end[start:stop], origin[start:stop], dtype=np.float32)
+            return np.subtract(read_vector(end[start:stop]), read_vector(origin[start:stop]), dtype=np.float32)
 
     if not adds_signs:
         return _pack(len(origin), read_change)
@@ -164,10 +167,13 @@ def _pack(size: int, read: Callable[[int, int], Float32s], sign_size: float = 0)
         return _round_blocks(read(start, stop), mantissas[start:stop], units[start // _BLOCK :])
 
     squares_by_tile = for_each(split_into_tiles(size, _BLOCK), pack_tile)
-    length = math.sqrt(sum(squares_by_tile))
-    if not 0 < length < math.inf:
-        return build_zero_direction(size)
-    return Direction(mantissas, units / length, sign_size / length)
+    return _normalise(RoundedChange(mantissas, units, sign_size, math.sqrt(sum(squares_by_tile))))
+
+
+def _normalise(change: RoundedChange) -> Direction:
+    if not 0 < change.length < math.inf:
+        return build_zero_direction(len(change.mantissas))
+    return Direction(change.mantissas, change.units / change.length, change.sign_size / change.length)
 
 
 @kernel
@@ -191,14 +197,14 @@ def _round_blocks(values: Float32s, mantissas: Int8s, units: Float64s) -> float:
         if not peak < np.inf:
             return np.inf
 
-        scale = np.float32(_LARGEST_MANTISSA / peak if peak >= _SMALLEST_PEAK else 0)
+        scale = np.float32(LARGEST_MANTISSA / peak if peak >= SMALLEST_PEAK else 0)
         block_squares = np.int32(0)
         for i in range(count):
             mantissa = np.int32(np.rint(values[block + i] * scale))
             mantissas[block + i] = mantissa
             block_squares = np.int32(block_squares + np.int32(mantissa * mantissa))
 
-        unit = peak / _LARGEST_MANTISSA
+        unit = peak / LARGEST_MANTISSA
         units[first // _BLOCK] = unit
         squares += block_squares * unit * unit
     return squares

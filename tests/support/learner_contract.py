@@ -9,10 +9,10 @@ import pytest
 
 from flobc import run
 from flobc.errors import UsageError
-from flobc.learning.learners.models import read_vector
 from flobc.learning.learners.port import TrainJob
 from flobc.learning.privacy.dp_sgd import Mechanism
 from flobc.learning.task_api.task import Examples
+from flobc.numerics.handles import read_vector
 from flobc.preparation.node_learners import open_learners
 from tests.support.settings import make_settings
 

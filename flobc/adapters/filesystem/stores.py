@@ -133,7 +133,9 @@ def decode_block(data: bytes, name: object, version: int = PROTOCOL_VERSION) -> 
 
 def encode_model(model: Vector) -> memoryview:
     """Return the contents of a model's file: its coordinates as little-endian float32."""
-    return model.astype("<f4", order="C", copy=False).data.cast("B")
+    import numpy as np  # noqa: PLC0415 - as in decode_model
+
+    return np.ascontiguousarray(model, "<f4").data.cast("B")  # this also reads a residual that lies on a device
 
 
 def decode_model(data: bytes | memoryview, name: object) -> Vector:

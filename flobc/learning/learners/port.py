@@ -14,7 +14,6 @@ from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 from flobc.errors import UsageError
-from flobc.learning.learners.models import Model
 from flobc.learning.learners.shards import Shards, keep_whole
 from flobc.learning.privacy.default_generators import secret_defaults
 from flobc.learning.privacy.dp_sgd import Mechanism
@@ -30,6 +29,7 @@ from flobc.learning.task_api.task import (
     Vector,
 )
 from flobc.learning.task_api.validation_budget import sample_evenly
+from flobc.numerics.handles import Model
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
 from flobc.protocol.genesis import ModelSpec
 

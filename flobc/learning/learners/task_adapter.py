@@ -4,8 +4,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from math import nan
 from typing import Any, TypeIs, override
 
-from flobc.errors import UsageError
-from flobc.learning.learners.models import Model, read_vector
+from flobc.errors import MachineError, UsageError
 from flobc.learning.learners.port import DataPlan, Learner, Learners, OwnNode, Trained, TrainJob, Workload
 from flobc.learning.privacy.default_generators import secret_defaults
 from flobc.learning.privacy.dp_sgd import Mechanism, require_gradients, train_privately
@@ -40,6 +39,7 @@ from flobc.learning.task_api.task import (
     Vector,
 )
 from flobc.learning.task_api.unread_settings import requiring_reads
+from flobc.numerics.handles import Model, read_vector
 from flobc.protocol.chain_metric import ChainMetric
 from flobc.protocol.genesis import ModelSpec
 from flobc.text.warning_once import warn_once
@@ -70,6 +70,7 @@ class TaskWorkload(Workload):
         self.has_own_loop = task.has_own_loop if has_capability(task, LoopDeclaringTask) else None
         self.keeps_state = calls.is_stateful(task)
         self.is_serial = has_capability(task, SerialTask) and task.is_serial
+        self._placing = task if calls.takes_handles(task) else None
         self.row_task = None if has_capability(task, PartitionedTask) else task
         self.exporter = task if has_capability(task, ExportableTask) else None
 
@@ -101,6 +102,19 @@ class TaskWorkload(Workload):
             self.task.describe_with(source)
 
     @override
+    def place(self, vector: Vector) -> Model | None:
+        return None if self._placing is None else self._placing.place(vector)
+
+    def call[R](self, method: Callable[..., R], *arguments: object) -> R:
+        """Return the result of a call. It is repeated if placed models have taken the memory that it needs."""
+        try:
+            return method(*arguments)
+        except MachineError as error:
+            if self._placing is None or not self._placing.make_room(error):
+                raise
+        return method(*arguments)  # outside the handler, whose traceback holds the failed call's tensors
+
+    @override
     def train(self, learners: Sequence[Learner], jobs: Sequence[TrainJob]) -> list[Trained]:
         task = self.task
         with requiring_reads(task, jobs[0].settings) as settings:
@@ -108,10 +122,11 @@ class TaskWorkload(Workload):
                 return super().train(learners, [job._replace(settings=settings) for job in jobs])
 
             trainers = [learner for learner in learners if isinstance(learner, TaskLearner)]
-            starts = [read_vector(job.start) for job in jobs]
+            starts = [job.start for job in jobs]
+            shards = [trainer.examples for trainer in trainers]
             seeds = [job.seed for job in jobs]
             with secret_defaults(seeds[0]) as seeded_libraries:
-                results = task.train_many(starts, [trainer.examples for trainer in trainers], settings, seeds)
+                results = self.call(task.train_many, starts, shards, settings, seeds)
 
         if seeded_libraries and len(jobs) > 1:
             raise UsageError(
@@ -157,7 +172,7 @@ class TaskWorkload(Workload):
 
 
 class TaskLearner(Learner):
-    """Calls a task with the same examples each time."""
+    """Calls a task with the same examples each time. A model is an array, unless the task itself has placed it."""
 
     workload: TaskWorkload
     examples: Examples
@@ -186,14 +201,14 @@ class TaskLearner(Learner):
 
     @override
     def train(self, job: TrainJob) -> Trained:
-        arguments = (read_vector(job.start), self.examples, job.settings, job.seed)
+        arguments = (job.start, self.examples, job.settings, job.seed)
         if calls.is_stateful(self._task):
-            return self.describe(*self._task.train_with_state(*arguments, job.state))
-        return self.describe(self._task.train(*arguments))
+            return self.describe(*self.workload.call(self._task.train_with_state, *arguments, job.state))
+        return self.describe(self.workload.call(self._task.train, *arguments))
 
     @override
     def fit(self, model: Model, settings: TrainSettings, seed: int) -> Model:
-        return self._task.train(read_vector(model), self.examples, settings, seed).vector
+        return self.workload.call(self._task.train, model, self.examples, settings, seed).vector
 
     @override
     def train_privately(self, job: TrainJob, mechanism: Mechanism, secret: bytes) -> Trained:
@@ -203,19 +218,19 @@ class TaskLearner(Learner):
 
     @override
     def evaluate(self, model: Model) -> Evaluation:
-        return self._task.evaluate(read_vector(model), self.examples)
+        return self.workload.call(self._task.evaluate, model, self.examples)
 
     @override
     def evaluate_with_metric(self, model: Model, name: str) -> tuple[Evaluation, float]:
-        return calls.evaluate_with_metric(self._task, read_vector(model), self.examples, name)
+        return self.workload.call(calls.evaluate_with_metric, self._task, model, self.examples, name)
 
     @override
     def judge(self, models: Sequence[Model]) -> list[Evaluation]:
-        return calls.judge_many(self._task, list(map(read_vector, models)), self.examples)
+        return self.workload.call(calls.judge_many, self._task, models, self.examples)
 
     @override
     def measure(self, model: Model) -> dict[str, float]:
-        return calls.measure(self._task, read_vector(model), self.examples)
+        return self.workload.call(calls.measure, self._task, model, self.examples)
 
     @override
     def list_advice(self, model: Model, *, is_private: bool) -> Sequence[str]:

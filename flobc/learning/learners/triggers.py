@@ -17,11 +17,11 @@ from dataclasses import dataclass
 import numpy as np
 
 from flobc.errors import FlobcError, UsageError, describe_origin
-from flobc.learning.learners.models import Model
 from flobc.learning.learners.port import Learner
 from flobc.learning.task_api.capabilities import Trigger
 from flobc.learning.task_api.task import DataSource, Examples, map_arrays
 from flobc.learning.task_api.trigger_results import TriggerResult
+from flobc.numerics.handles import Model
 
 logger = logging.getLogger(__name__)
 

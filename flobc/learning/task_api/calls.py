@@ -10,6 +10,7 @@ from flobc.learning.task_api.capabilities import (
     FileReadingTask,
     JudgingTask,
     MeasuringTask,
+    PlacingTask,
     PredictingTask,
     StatefulTask,
     has_capability,
@@ -37,6 +38,7 @@ def is_replaced(kind: type, single: str, many: str) -> bool:
     return hasattr(kind, many)
 
 
+_TAKING_MODELS = ("train", "train_many", "evaluate", "evaluate_many", "evaluate_with_metric", "judge_many", "measure")
 _LOST_BY_REPLACING = {
     "train": {"train_many": "training several models in one pass"},
     "evaluate": {
@@ -69,6 +71,14 @@ def describe_lost_capabilities(task: Task) -> list[str]:
 def has_train_many(task: Task) -> TypeGuard[BatchedTask]:
     """Return whether ``task`` has a ``train_many`` that trains as its ``train`` does."""
     return has_capability(task, BatchedTask) and not is_replaced(type(task), "train", "train_many")
+
+
+def takes_handles(task: Task) -> TypeGuard[PlacingTask]:
+    """Return whether only FLoBC's own code would get the models that ``task`` places. Users' methods expect arrays."""
+    if not has_capability(task, PlacingTask) or is_stateful(task):
+        return False
+    methods = (getattr(task, name, None) for name in _TAKING_MODELS)
+    return all(getattr(method, "__globals__", {}).get("__name__", "").startswith("flobc.") for method in methods)
 
 
 def is_stateful(task: Task) -> TypeGuard[StatefulTask]:

@@ -27,6 +27,7 @@ from flobc.learning.task_api.task import (
     TrainSettings,
     Vector,
 )
+from flobc.numerics.handles import Model
 from flobc.protocol.chain_metric import ChainMetric
 from flobc.protocol.genesis import ModelSpec
 
@@ -176,6 +177,16 @@ class BatchedTask(Protocol):
         Returns:
             The M evaluations, in the order of ``vectors``.
         """
+
+
+class PlacingTask(Protocol):
+    """One of FLoBC's own tasks, which takes its handles in place of vectors, and then returns handles."""
+
+    def place(self, vector: Vector) -> Model | None:
+        """Return a copy of a model on the task's device, or None if it stays on the host."""
+
+    def make_room(self, error: Exception) -> bool:
+        """Move all handles to the host if they have caused ``error``. Return whether to repeat the failed call."""
 
 
 class SerialTask(Protocol):

@@ -19,6 +19,7 @@ from flobc.numerics.codecs.quantization import (
 from flobc.numerics.codecs.registry import Codec
 from flobc.numerics.codecs.sparsification import SparseCodec
 from flobc.numerics.flat_vectors import NO_MODEL, NO_SUM, NOTHING, BaseModel, Entries, Layout, Sum, UpdateSource
+from flobc.numerics.handles import Model
 from flobc.numerics.numba_support import Float32s, checked
 from flobc.numerics.spare_arrays import allocate
 from flobc.numerics.thread_pool import for_each, split_range
@@ -34,7 +35,7 @@ class EncodedUpdate:
     chunks: tuple[bytes, ...]
     norm: int
     """Norm of the update as receivers decode it, in 2^-24."""
-    residual: Float32s | None
+    residual: Model | None
     """float32[D]: what the codec left out. The sender adds it to the next update. None without error feedback."""
     digests: tuple[bytes, ...] = ()
     """``digest(chunk)`` for each chunk; empty if no ``digest`` was given."""

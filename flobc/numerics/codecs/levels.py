@@ -13,7 +13,7 @@ from flobc.numerics.numba_support import Float32s, Int32s, kernel, view_part
 
 MAX_GAIN = 4 / 3
 """The gain of a block that keeps 3/4 of its energy. With 2, the few entries of ``sparse`` overshoot."""
-_LARGEST_LEVEL = float(np.int32(LARGEST_PATTERN - (1 << 16)).view(np.float32))
+LARGEST_LEVEL = float(np.int32(LARGEST_PATTERN - (1 << 16)).view(np.float32))
 
 
 @kernel
@@ -83,7 +83,7 @@ def scale_levels(means: tuple[float, float], counts: tuple[int, int], energy: fl
 @kernel
 def _round_level(size: float) -> int:
     """Return the bits of a magnitude that is rounded to float32, and then towards 0 to bfloat16."""
-    return int(np.float32(min(size, _LARGEST_LEVEL)).view(np.int32) >> 16)
+    return int(np.float32(min(size, LARGEST_LEVEL)).view(np.int32) >> 16)
 
 
 @kernel

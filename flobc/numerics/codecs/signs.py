@@ -39,13 +39,13 @@ _widen: Any = np.int64
 
 BLOCK = 256
 DECAY = np.float32(0.75)
-_LEVEL_BYTES = 4
+LEVEL_BYTES = 4
 _WORD = 32
 _BITMAP_WORDS = BLOCK // _WORD
 _HIGH_BITMAP = 1
 _NEGATIVE_BITMAP = _HIGH_BITMAP + _BITMAP_WORDS
 _BLOCK_WORDS = _NEGATIVE_BITMAP + _BITMAP_WORDS
-_SPLITS = 3
+SPLITS = 3
 """Iterations of Lloyd's algorithm. For normal numbers, the error is then within 3 % of the least possible one."""
 
 
@@ -62,7 +62,7 @@ class SignCodec:
 
     def count_bytes(self, count: int) -> int:
         """Return the size of ``count`` encoded coordinates in bytes."""
-        return 2 * -(-count // 8) + _LEVEL_BYTES * -(-count // BLOCK)
+        return 2 * -(-count // 8) + LEVEL_BYTES * -(-count // BLOCK)
 
     def encode(self, encoder_input: EncoderInput, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
         """Encode each range as one chunk."""
@@ -111,8 +111,8 @@ def _copy_block(source: _Words, source_length: int, target: _Words, target_lengt
     target[0] = source[0]  # both levels
     for bitmap in range(2):
         for byte in range(target_size):
-            value = source_bytes[_LEVEL_BYTES + bitmap * source_size + byte] if byte < source_size else 0
-            target_bytes[_LEVEL_BYTES + bitmap * target_size + byte] = value
+            value = source_bytes[LEVEL_BYTES + bitmap * source_size + byte] if byte < source_size else 0
+            target_bytes[LEVEL_BYTES + bitmap * target_size + byte] = value
 
 
 @kernel
@@ -215,7 +215,7 @@ def _find_levels(values: Float32s, sizes: Int32s, length: int, unit: float) -> t
     low = 0.0
     high = 0.0
     num_high = 0
-    for _ in range(_SPLITS):
+    for _ in range(SPLITS):
         border = np.int32(np.ceil(middle))
         high_sum, num_high = _sum_from(sizes, border)
         high = high_sum / num_high

@@ -18,11 +18,11 @@ from flobc.chain.machine_info import describe_machine
 from flobc.chain.run_directory import load_height
 from flobc.errors import UsageError
 from flobc.learning.frameworks.thread_limits import limited_threads
-from flobc.learning.learners.models import read_vector
 from flobc.learning.learners.port import Learners
 from flobc.learning.task_api.calls import has_encoding
 from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.node.joint_score_measurement import train_briefly
+from flobc.numerics.handles import read_vector
 from flobc.preparation.genesis_builder import PreparedChain
 
 logger = logging.getLogger(__name__)

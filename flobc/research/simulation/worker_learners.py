@@ -23,11 +23,11 @@ import cloudpickle  # type: ignore[import-untyped]
 from flobc.host.process_memory import keep_freed_memory
 from flobc.host.process_pool import ProcessPool
 from flobc.learning.frameworks.thread_limits import prepare_worker, renew_default_generators
-from flobc.learning.learners.models import Model
 from flobc.learning.learners.port import Learner, Trained, TrainJob, Workload
 from flobc.learning.task_api.stopping import StopSignal
 from flobc.learning.task_api.task import Evaluation, Examples, TrainSettings, Vector
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, load_nothing, train_updates
+from flobc.numerics.handles import Model
 
 _NICENESS = 10
 """Workers run at a lower priority than the main process, because all workers sometimes wait for the main process.

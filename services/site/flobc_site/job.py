@@ -27,7 +27,6 @@ from flobc.host.process_memory import collecting_rarely, skip_last_collection
 from flobc.learning.data.origin import read_origin
 from flobc.learning.data.task_uri import TaskUri
 from flobc.learning.frameworks.pytorch.device import set_device
-from flobc.learning.learners.models import read_vector
 from flobc.learning.learners.port import DataPlan, Learner, Learners, OwnNode, TrainJob, Workload
 from flobc.learning.learners.shards import Shards
 from flobc.learning.learners.site_fit import Fit, choose_examples, measure_fit
@@ -46,6 +45,7 @@ from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.learning.task_api.validation_budget import choose_sample, describe_sample, get_sample_size
 from flobc.learning.tasks.registry import get_agreed_workload
 from flobc.learning.user_code.importing import list_unmet
+from flobc.numerics.handles import read_vector
 from flobc.preparation.data_shards import describe_own_small_shards, find_source
 from flobc.preparation.genesis_builder import (
     compute_first_model,

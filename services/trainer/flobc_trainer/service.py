@@ -134,6 +134,7 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer | 
         kept_models = KEPT_MODELS if len(trainers) > 1 else 1  # a single trainer's training starts at once
         models = build_model_store(model_updater, follower, loop, monitors.on_fetch, kept_models)
         context = build_trainer_context(trainer_setup.workload, genesis, models, settings)
+        model_updater.on_step = context.engine.models.place_by_step
         batching = build_batching(context.engine, trainer_setup.specs, loop)
         add_training_threads(loop, len(trainer_setup.specs))
         pace = _build_pace(chain, settings, loop)

@@ -118,8 +118,8 @@ def test_an_update_that_will_be_masked_is_not_rounded_before() -> None:
     genesis = PREPARED.genesis
     coding = UpdateCoding(replace(genesis, params=replace(genesis.params, secure_aggregation=True)))
     vector = np.random.default_rng(0).normal(size=len(BASE)).astype(np.float32)
-    update = finish_training(coding, BASE, TRAINING, vector).update
+    update = finish_training(coding, BASE, TRAINING, vector, BASE).update
     assert update is not None
     assert update.chunks == ((vector - BASE).tobytes(),)
     vector[-1] = np.nan
-    assert finish_training(coding, BASE, TRAINING, vector).update is None
+    assert finish_training(coding, BASE, TRAINING, vector, BASE).update is None

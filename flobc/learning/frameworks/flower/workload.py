@@ -23,12 +23,12 @@ from flobc.errors import DataError, UsageError
 from flobc.extras import require_extras
 from flobc.learning.frameworks.flower.metric_names import MetricNames, Metrics, count_examples, find_training_loss
 from flobc.learning.frameworks.pytorch.determinism import own_randomness
-from flobc.learning.learners.models import Model, read_vector
 from flobc.learning.learners.port import DataPlan, Learner, Learners, Trained, TrainJob, Workload
 from flobc.learning.task_api.capabilities import Suggestions
 from flobc.learning.task_api.shuffled_labels import NO_SKILL
 from flobc.learning.task_api.task import Evaluation, ModelInfo, TensorInfo, TrainSettings, Vector, compute_tensor_digest
 from flobc.learning.user_code.task_names import split_flower_name
+from flobc.numerics.handles import Model, read_vector
 from flobc.protocol.genesis import TensorKind
 from flobc.protocol.parameter_fields import PPM
 

@@ -4,7 +4,7 @@ import gc
 import hashlib
 from collections.abc import Collection, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import numpy as np
 import torch
@@ -13,6 +13,7 @@ from torch import Tensor, nn
 from flobc.host.process_memory import release_freed_memory
 from flobc.learning.frameworks.pytorch.batches import LARGE_MODEL
 from flobc.learning.frameworks.pytorch.determinism import RandomStream
+from flobc.learning.frameworks.pytorch.device_model import TorchModel
 from flobc.learning.frameworks.pytorch.model_factory import ModuleState, compute_digest, find_dtype, view_as_floats
 from flobc.learning.frameworks.pytorch.model_probe import ModelTraits
 from flobc.learning.frameworks.pytorch.placement import find_device, is_distributed, list_sharded, place_module
@@ -157,7 +158,7 @@ class FlatModule:
                 return tensor_info.name
         return None
 
-    def load(self, vector: Vector, seed: int = 0) -> None:
+    def load(self, vector: Vector | Tensor, seed: int = 0) -> None:
         """Load ``vector`` and undo all changes of earlier calls. Seed the module's own generators with ``seed``."""
         if self.size >= LARGE_MODEL:
             release_freed_memory()  # the gaps that earlier calls left add up to several copies of the model
@@ -199,8 +200,8 @@ class FlatModule:
                     view.copy_(tensor)
                 tensor.data = view
 
-    def read(self) -> Vector:
-        """Return a copy of the module's vector."""
+    def read(self, like: Vector | TorchModel | None = None) -> Vector:
+        """Return a copy of the module's vector. It stays on the device if the loaded model ``like`` is a handle."""
         self._repair_views()
         with torch.no_grad():
             for owner, attribute_name, buffer, view in self._buffers:
@@ -208,6 +209,8 @@ class FlatModule:
                 if attribute is not buffer or not self._can_view(attribute):  # reassigned, or not a view
                     view.copy_(view_as_floats(attribute))
 
+        if isinstance(like, TorchModel) and like.tensor.device.type != "cpu":
+            return cast(Vector, TorchModel(self.flat.clone()))
         if self._flat_array is None:
             return self.flat.cpu().numpy()
 
@@ -257,8 +260,10 @@ class FlatModule:
         return nullcontext() if self._stream is None else self._stream.drawing()
 
 
-def digest_vector(vector: Vector) -> bytes:
-    """Return the SHA-256 of a model's values, as the key of a cache or as a seed."""
+def digest_vector(vector: Vector | TorchModel) -> bytes:
+    """Return the SHA-256 of a model's values, as the key of a cache or as a seed. A handle has only a key."""
+    if isinstance(vector, TorchModel):
+        return vector.key
     return hashlib.sha256(np.ascontiguousarray(vector).data).digest()
 
 

@@ -60,6 +60,14 @@ def raise_if_machine_error(name: str, error: Exception) -> None:
             ) from error
 
 
+def lacks_memory(error: BaseException) -> bool:
+    """Return whether a lack of memory has caused an error."""
+    return any(
+        isinstance(cause, MemoryError | torch.OutOfMemoryError) or _NO_MEMORY.search(str(cause))
+        for cause in _list_causes(error)
+    )
+
+
 def _list_causes(error: BaseException | None) -> Iterator[BaseException]:
     while error is not None:
         yield error
@@ -69,8 +77,8 @@ def _list_causes(error: BaseException | None) -> Iterator[BaseException]:
 def _describe(error: BaseException) -> tuple[str, str] | None:
     """Return what has failed and what to do, or None if the data or the model may be the cause."""
     text = str(error)
-    if isinstance(error, MemoryError | torch.OutOfMemoryError) or _NO_MEMORY.search(text):
-        return "the device has too little memory", "use smaller batches or fewer workers, or a larger device"
+    if lacks_memory(error):
+        return "the device has too little memory", "lower --micro-batch-size or --workers, or use a larger device"
     if _DEVICE_ERROR.search(text) and _DATA_ERROR not in text:
         return "the GPU has failed", "check that it and its driver suit this torch (`flobc docs install`)"
     if isinstance(error, ImportError):

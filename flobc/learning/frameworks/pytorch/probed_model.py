@@ -19,6 +19,7 @@ from flobc.learning.frameworks.pytorch.batches import Batch, LazyBatch
 from flobc.learning.frameworks.pytorch.dataset_batches import DatasetBatches, is_repeatable
 from flobc.learning.frameworks.pytorch.declaration import TaskDeclaration, open_examples
 from flobc.learning.frameworks.pytorch.device import get_device
+from flobc.learning.frameworks.pytorch.device_model import TorchModel
 from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule
 from flobc.learning.frameworks.pytorch.model_factory import ModelFactory
 from flobc.learning.frameworks.pytorch.model_probe import ModelTraits
@@ -75,11 +76,12 @@ class ProbedModel:
     _cache: BatchCache = field(default_factory=BatchCache)
     _checked_dataset_ids: set[int] = field(default_factory=set)
 
-    def load_replica(self, vector: Vector, seed: int = 0) -> FlatModule:
+    def load_replica(self, vector: Vector | TorchModel, seed: int = 0) -> FlatModule:
         """Return this thread's module, loaded with ``vector``. ``seed`` seeds the generators that the module owns."""
-        self.info.require_vector(vector)
+        if not isinstance(vector, TorchModel):
+            self.info.require_vector(vector)
         replica = self.modules.get_own(FlatModule, self._build_replica)
-        replica.load(vector, seed)
+        replica.load(vector.tensor if isinstance(vector, TorchModel) else vector, seed)
         return replica
 
     def _build_replica(self, device: torch.device) -> FlatModule:

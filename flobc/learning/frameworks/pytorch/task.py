@@ -20,8 +20,10 @@ from torch import nn
 from flobc.errors import UsageError
 from flobc.learning.frameworks.pytorch.declaration import TaskDeclaration
 from flobc.learning.frameworks.pytorch.device import get_device
+from flobc.learning.frameworks.pytorch.device_model import move_to_host, place_model
 from flobc.learning.frameworks.pytorch.evaluator import ModelEvaluator
 from flobc.learning.frameworks.pytorch.export import ModelExporter
+from flobc.learning.frameworks.pytorch.model_errors import lacks_memory
 from flobc.learning.frameworks.pytorch.model_factory import find_other_frozen, read_vector
 from flobc.learning.frameworks.pytorch.per_sample_gradients import PerSampleGradients
 from flobc.learning.frameworks.pytorch.probed_model import ProbedModel
@@ -42,6 +44,7 @@ from flobc.learning.task_api.task import (
     TrainSettings,
     Vector,
 )
+from flobc.numerics.handles import Model
 from flobc.protocol.genesis import ModelSpec
 
 logger = logging.getLogger(__name__)
@@ -182,6 +185,14 @@ class TorchTask(TaskDeclaration):
             del module  # or the process would hold two frozen bases
             module = self.module_pool.factory.build(seed=0)
         return read_vector(module, info)
+
+    def place(self, vector: Vector) -> Model | None:
+        """Return a copy of a large model on the GPU. Training and scoring take it instead of the vector."""
+        return place_model(vector)
+
+    def make_room(self, error: Exception) -> bool:
+        """Move the placed models to the host if the GPU has lacked memory, and return whether there were any."""
+        return lacks_memory(error) and move_to_host()
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
         """Train a model with a new optimizer, or with ``train_model``."""

@@ -96,7 +96,7 @@ class ModelTrainer:
 
         if settings.batch_size == 1 and settings.round == settings.first_round and abs(loss) < _NO_LOSS:
             logger.warning("The loss of each single example is 0; if it compares examples, raise --batch-size.")
-        return TrainResult(replica.read(), len(examples), loss, steps)
+        return TrainResult(replica.read(like=vector), len(examples), loss, steps)
 
     def _train_custom(
         self, loop: TrainModel, vector: Vector, examples: Examples, settings: TrainSettings, seed: int
@@ -120,7 +120,7 @@ class ModelTrainer:
                     "so its progress during the pause is lost; let it accept any number of batches."
                 )
                 return TrainResult(vector, len(examples), math.nan, batches.steps)
-        return TrainResult(replica.read(), len(examples), math.nan, batches.steps)
+        return TrainResult(replica.read(like=vector), len(examples), math.nan, batches.steps)
 
     def _train_and_check(self, train: Callable[[], TrainResult], vector: Vector) -> TrainResult:
         """Return the result of ``train``, and check for behaviour that the trial step has not shown."""

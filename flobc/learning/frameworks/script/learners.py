@@ -12,12 +12,12 @@ from flobc.learning.frameworks.script.launching import Run
 from flobc.learning.frameworks.script.messages import Request
 from flobc.learning.frameworks.script.process import LoopFinishedError
 from flobc.learning.frameworks.script.runs import ScriptRuns
-from flobc.learning.learners.models import Model, read_vector
 from flobc.learning.learners.port import Learner, Trained, TrainJob, Workload
 from flobc.learning.task_api.model_constants import SAME_CLOCK
 from flobc.learning.task_api.stopping import get_max_steps, should_stop
 from flobc.learning.task_api.task import Evaluation, Vector
 from flobc.learning.task_api.train_settings import TrainSettings
+from flobc.numerics.handles import Model, read_vector
 from flobc.protocol.chain_metric import ACCURACY
 
 logger = logging.getLogger(__name__)

@@ -26,7 +26,6 @@ from flobc.learning.frameworks.script.rehearsal import (
     validate_split,
 )
 from flobc.learning.frameworks.script.runs import ScriptRuns
-from flobc.learning.learners.models import Model, read_vector
 from flobc.learning.learners.port import DataPlan, Learners, OwnNode, Workload
 from flobc.learning.task_api.capabilities import Suggestions
 from flobc.learning.task_api.model_constants import has_outputs, list_differing_layers
@@ -35,6 +34,7 @@ from flobc.learning.task_api.train_settings import OWN_OPTIMIZER, TrainSettings,
 from flobc.learning.task_api.validation_budget import count_reference_steps
 from flobc.learning.user_code.importing import read_source
 from flobc.learning.user_code.task_names import split_script_name
+from flobc.numerics.handles import Model, read_vector
 from flobc.numerics.thread_pool import available_cores
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
 from flobc.protocol.genesis import ModelSpec

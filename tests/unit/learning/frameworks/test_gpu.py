@@ -37,7 +37,7 @@ def build_task(build, examples=EXAMPLES):
 
 @pytest.mark.slow
 def test_the_tests_of_gpus_pass_on_the_stand_in(tmp_path):
-    files = [__file__, Path(__file__).with_name("test_placement.py")]
+    files = [__file__, *(Path(__file__).with_name(f"test_{name}.py") for name in ("placement", "device_model"))]
     command = [sys.executable, "-m", "pytest", "-m", "gpu", "--allowed-skips", os.devnull, "-p", "no:cacheprovider"]
     environment = os.environ | build_cuda_stand_in(tmp_path)
     done = subprocess.run([*command, *files], env=environment, capture_output=True, text=True, check=False)
