@@ -44,7 +44,6 @@ from flobc.extras import require_extras
 from flobc.host.process_memory import keep_freed_memory, reduced_garbage_collection, release_freed_memory
 from flobc.learning.data.site_results import omit_small_sites, withhold_rankings
 from flobc.learning.learners.port import Workload
-from flobc.learning.user_code.task_names import is_script
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import describe_codec, describe_settings, is_same_run, resolve, resolve_stored
 from flobc.protocol.blocks import Reason, compute_header_digest
@@ -136,7 +135,7 @@ def execute(
 
 def _build_public_tests(result: RunResult, alone: Sequence[Row]) -> SiteTests:
     """Return the results at each site that reports may show."""
-    shards = result.shards
+    shards = result.learners.shards
     together = omit_small_sites(result.site_tests, result.prepared.workload.row_task, result.test_groups)
     shown_sites = {row["site"] for row in together}
     both = [together, [row for row in alone if row["site"] in shown_sites]]
@@ -234,7 +233,7 @@ def list_warnings(result: RunResult) -> list[str]:
         annotations = Annotations(result.names, is_run=True, sites=result.site_nodes)
         return [*list_sentences(result.list_notices(), annotations), *result.advice]
 
-    rate_setting = "learning rate in the script" if is_script(result.state.genesis.task) else "--learning-rate"
+    rate_setting = "--learning-rate" if result.prepared.workload.is_repeatable else "learning rate in the script"
     if not get_protection(result.state.params).validators_read_updates:
         return [
             "The model took no step, because each sum of masked updates made it worse or could not be unmasked. Try a "

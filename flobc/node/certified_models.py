@@ -48,7 +48,7 @@ class CertifiedModels:
         return model
 
     def place(self, digest: bytes, vector: Vector) -> Model:
-        """Return the model ``vector`` where the learners compute. It is copied there only once."""
+        """Return the model ``vector`` where the learners compute. The last two models stay there."""
         placed = None if self._place is None else self._placed.get(digest, partial(self._place, vector))
         return vector if placed is None else placed
 

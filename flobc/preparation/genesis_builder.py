@@ -40,7 +40,6 @@ from flobc.learning.task_api.train_settings import (
 )
 from flobc.learning.tasks.registry import get_workload
 from flobc.learning.user_code.task_code import compute_code_digest, find_task_code
-from flobc.learning.user_code.task_names import is_script
 from flobc.node.seeds import derive_seed
 from flobc.numerics.flat_vectors import check_model
 from flobc.ports.stores import MAX_MODEL_BYTES
@@ -343,7 +342,7 @@ def _warn_of_risks(genesis: Genesis, workload: Workload, preset: str) -> None:
     """Warn if a new chain would reveal updates or training data, or if its preset lacks a defence."""
     _warn_of_small_samples(genesis.params, len(genesis.trainers))
     if not genesis.params.privacy.noise:
-        _warn_of_embeddings(workload, genesis)
+        _warn_of_embeddings(workload)
     if preset in WARNINGS:
         logger.warning("%s", WARNINGS[preset])
 
@@ -380,14 +379,14 @@ def _import_task(name: str, source: DataSource) -> object:
     return workload.exporter
 
 
-def _warn_of_embeddings(workload: Workload, genesis: Genesis) -> None:
+def _warn_of_embeddings(workload: Workload) -> None:
     """Warn if the task trains embeddings, because their changes show which words or ids are in the training data."""
     names = workload.model_info().embeddings
     if not names:
         return
 
     advice = "(--tune lora, or requires_grad_(False) in a task), or use --dp-epsilon"
-    if is_script(genesis.task):
+    if not workload.is_repeatable:
         advice = "with requires_grad_(False)"
     logger.warning(
         "The public models reveal which words or ids occur in the training data, because embeddings are trained "
@@ -472,7 +471,7 @@ def validate_same_model(workload: Workload, genesis: Genesis) -> None:
     info = workload.model_info()
     chain_constants = list_model_constants(genesis.model)
     disagreement = describe_disagreement(
-        f"Here, {workload.name}", dict(info.constants), chain_constants, is_script=is_script(genesis.task)
+        f"Here, {workload.name}", dict(info.constants), chain_constants, is_script=not workload.is_repeatable
     )
     if disagreement:
         raise UsageError(disagreement)

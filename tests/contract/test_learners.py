@@ -56,6 +56,16 @@ class TestPartitionedTask(LearnerContract):
         return as_workload(Divided())
 
 
+def test_a_partitioned_task_keeps_its_examples_for_results_and_attacks():
+    honest, flipped = (
+        run(task=Divided(), trainers=2, validators=1, rounds=1, scoring="none", **attack)
+        for attack in ({}, {"attack": "label_flip@1.0"})
+    )
+    assert [len(shard) for shard in honest.shards.trainers] == [1, 1]
+    assert [row["examples"] for row in honest.trainers] == [None, None]
+    assert honest.tests[1].loss < honest.tests[0].loss < flipped.tests[1].loss
+
+
 @pytest.mark.slow
 class TestScript(LearnerContract):
     def build_workload(self):

@@ -39,9 +39,9 @@ from flobc.learning.data.party_files import MANIFEST_NAME, read_examples, split_
 from flobc.learning.data.table_encoding import TableEncoding, read_encoding
 from flobc.learning.data.table_splitting import split_table
 from flobc.learning.data.task_uri import CHAT_FILE
+from flobc.learning.learners.port import Workload
 from flobc.learning.task_api.task import DataSource, Examples
-from flobc.learning.tasks.registry import get_workload
-from flobc.preparation.data_shards import require_rows
+from flobc.learning.tasks.registry import get_task
 
 
 @click.group(cls=Group)
@@ -229,7 +229,10 @@ def read_source(source: str, label: str, data_dir: Path | None) -> Examples:
     path = expand_path(source)
     if path.suffix == ".npz" or path.exists():
         return read_examples(path, label)
-    return require_rows(get_workload(source), "this command").load(DataSource(data_dir or get_data_directory())).train
+    task = get_task(source)
+    if isinstance(task, Workload):
+        raise UsageError(f"{task.name} reads its data itself, so there is nothing to split.")
+    return task.load(DataSource(data_dir or get_data_directory())).train
 
 
 @data.command(example="data fetch mnist")

@@ -472,7 +472,7 @@ def _measure(learners: Learners, vector: Vector) -> list[dict[str, Any]]:
     """Return a model's results on the whole test set, and at each site that the examples name."""
     from flobc.learning.data.site_results import measure_all  # noqa: PLC0415 - as above
 
-    shards = learners.shards
+    shards = learners.loaded
     if shards is None:
         return [measure_site("all", learners.test, vector)]
     return measure_all(shards.task, vector, shards.test, shards.test_groups)

@@ -210,15 +210,20 @@ class Learners:
         trainers: A learner for each partition of the training data.
         validators: A learner for each partition of the validation data.
         test: Measures the models of a run. Its ``size`` is 0 if there is nothing to test on.
-        shards: The examples behind all of them, or None without a ``row_task``.
+        loaded: The examples behind all of them, or None if the framework keeps its data to itself.
         site_tests: By a site's name, the learner that tests there, if it can do so only until ``close``.
     """
 
     trainers: Sequence[Learner]
     validators: Sequence[Learner]
     test: Learner
-    shards: Shards | None = None
+    loaded: Shards | None = None
     site_tests: Mapping[str, Learner] = field(default_factory=dict)
+
+    @property
+    def shards(self) -> Shards | None:
+        """The loaded examples if they are rows, which FLoBC has divided."""
+        return None if self.test.rows is None else self.loaded
 
     def get_trainer(self, index: int) -> Learner:
         """Return a trainer's learner. After the last partition, the first one is used again."""
@@ -230,8 +235,8 @@ class Learners:
 
     def with_splits(self, splits: Splits) -> Learners:
         """Return the learners with the test set of ``splits``, which differ from their data only in that set."""
-        shards = None if self.shards is None else replace(self.shards, splits=splits)
-        return replace(self, test=self.test.with_examples(splits.test), shards=shards)
+        loaded = None if self.loaded is None else replace(self.loaded, splits=splits)
+        return replace(self, test=self.test.with_examples(splits.test), loaded=loaded)
 
 
 class Workload(ABC):
@@ -282,7 +287,7 @@ class Workload(ABC):
     def place(self, vector: Vector) -> Model | None:
         """Return a copy of a model where the learners compute, or None if they do so on the host.
 
-        A process places each certified model once, for all trainings and evaluations of its nodes.
+        A process keeps the last two models there, for all trainings and evaluations of its nodes.
         """
         return None
 
@@ -360,5 +365,5 @@ def describe_missing_feedback(workload: Workload) -> str | None:
 def _refuse_privacy(workload: Workload) -> UsageError:
     return UsageError(
         f"{workload.name} cannot train with differential privacy, because it does not compute the gradients of single "
-        "examples; use a task with the methods of flobc.GradientTask."
+        "examples; use a task with the methods of flobc.GradientTask, such as a TorchTask."
     )

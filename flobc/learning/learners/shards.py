@@ -1,4 +1,4 @@
-"""The examples of a task after FLoBC has divided them among a chain's nodes."""
+"""The examples of a task, as FLoBC or the task itself has divided them among a chain's nodes."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -132,9 +132,11 @@ class Shards:
 
         Returns:
             For each trainer, an accuracy from 0 to 1. It is NaN if the task reports none, or if the test set has none
-            of the trainer's groups. None if the test set has no groups or lacks classes.
+            of the trainer's groups. None if the task divides its data itself, or the test set has no groups or lacks
+            classes.
         """
-        assert isinstance(self.trainers, LazyShards)
+        if not isinstance(self.trainers, LazyShards):
+            return None
         if self.trainers.scheme.name == "groups":
             return self._measure_by_group(vector)
         if self.trainers.scheme.name in BY_LABELS:

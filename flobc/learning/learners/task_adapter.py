@@ -6,6 +6,7 @@ from typing import Any, TypeIs, override
 
 from flobc.errors import MachineError, UsageError
 from flobc.learning.learners.port import DataPlan, Learner, Learners, OwnNode, Trained, TrainJob, Workload
+from flobc.learning.learners.shards import Shards
 from flobc.learning.privacy.default_generators import secret_defaults
 from flobc.learning.privacy.dp_sgd import Mechanism, require_gradients, train_privately
 from flobc.learning.task_api import calls
@@ -66,13 +67,17 @@ class TaskWorkload(Workload):
         validate_capabilities(task)
         self.task = task
         self.name = task.name
-        self.default_settings = task.default_settings
-        self.has_own_loop = task.has_own_loop if has_capability(task, LoopDeclaringTask) else None
         self.keeps_state = calls.is_stateful(task)
-        self.is_serial = has_capability(task, SerialTask) and task.is_serial
         self._placing = task if calls.takes_handles(task) else None
         self.row_task = None if has_capability(task, PartitionedTask) else task
         self.exporter = task if has_capability(task, ExportableTask) else None
+        self._read_traits()
+
+    def _read_traits(self) -> None:
+        task = self.task
+        self.default_settings = task.default_settings
+        self.has_own_loop = task.has_own_loop if has_capability(task, LoopDeclaringTask) else None
+        self.is_serial = has_capability(task, SerialTask) and task.is_serial
 
     @override
     def model_info(self) -> ModelInfo:
@@ -86,15 +91,13 @@ class TaskWorkload(Workload):
     def open(self, plan: DataPlan) -> Learners:
         if has_capability(self.task, PartitionedTask):
             splits = self.task.load_partitions(plan.source, plan.partitions)
-            trainers, validators = (
-                [TaskLearner(self, part[index : index + 1]) for index in range(len(part))]
-                for part in (splits.train, splits.validation)
-            )
-            return Learners(trainers, validators, TaskLearner(self, splits.test))
+            shards = Shards(self.task, splits, _list_partitions(splits.train), _list_partitions(splits.validation))
+        else:
+            shards = plan.divide(self.task, plan.source)
+        self._read_traits()  # a task may choose them by its data
 
-        shards = plan.divide(self.task, plan.source)
-        test = TaskLearner(self, shards.test)
-        return Learners(_LazyLearners(test, shards.trainers), _LazyLearners(test, shards.validators), test, shards)
+        trainers, validators = _LazyLearners(self, shards.trainers), _LazyLearners(self, shards.validators)
+        return Learners(trainers, validators, TaskLearner(self, shards.test), shards)
 
     @override
     def describe_with(self, source: DataSource, node: OwnNode | None = None) -> None:
@@ -208,6 +211,8 @@ class TaskLearner(Learner):
 
     @override
     def fit(self, model: Model, settings: TrainSettings, seed: int) -> Model:
+        if calls.has_train_many(self._task):  # as the trainers do
+            return self.workload.call(self._task.train_many, [model], [self.examples], settings, [seed])[0].vector
         return self.workload.call(self._task.train, model, self.examples, settings, seed).vector
 
     @override
@@ -240,17 +245,21 @@ class TaskLearner(Learner):
 
 
 class _LazyLearners(Sequence[Learner]):
-    """A learner like ``like`` for each shard. It is made when it is asked for, so sleeping trainers need no memory."""
+    """A learner for each shard. It is made when it is asked for, so sleeping trainers need no memory."""
 
-    def __init__(self, like: Learner, shards: Sequence[Examples]) -> None:
-        self._like = like
+    def __init__(self, workload: TaskWorkload, shards: Sequence[Examples]) -> None:
+        self._workload = workload
         self._shards = shards
 
     def __len__(self) -> int:
         return len(self._shards)
 
     def __iter__(self) -> Iterator[Learner]:
-        return map(self._like.with_examples, self._shards)
+        return (TaskLearner(self._workload, shard) for shard in self._shards)
 
     def __getitem__(self, index: int) -> Learner:  # type: ignore[override]
-        return self._like.with_examples(self._shards[index])
+        return TaskLearner(self._workload, self._shards[index])
+
+
+def _list_partitions(examples: Examples) -> list[Examples]:
+    return [examples[index : index + 1] for index in range(len(examples))]

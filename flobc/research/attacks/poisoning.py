@@ -124,7 +124,9 @@ class Attack:
 def require_examples(examples: Examples | None) -> Examples:
     """Return the examples that an attack needs, or raise UsageError if the trainer's framework shows none."""
     if examples is None:
-        raise UsageError("This task reads its data itself, so FLoBC cannot change it; attack its updates instead.")
+        raise UsageError(
+            "This task reads its data itself, so FLoBC cannot change it; attack its updates, as sign_flip does."
+        )
     return examples
 
 

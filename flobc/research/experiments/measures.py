@@ -17,14 +17,16 @@ from flobc.analysis.problem_notices import NoticeWatch
 from flobc.chain.annotations import SiteNodes
 from flobc.chain.round_observers import Observer, RoundReport
 from flobc.chain.run_directory import Stores
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import UsageError
 from flobc.learning.data.partitioning import BY_SITE
 from flobc.learning.data.site_results import iterate_models_alone, train_alone
 from flobc.learning.learners.port import Learner, Workload
+from flobc.learning.learners.shards import Shards
 from flobc.learning.task_api.task import Task, TrainSettings, Vector, concatenate
 from flobc.learning.tasks.registry import get_workload
 from flobc.node.seeds import derive_seed
-from flobc.preparation.data_shards import build_shards, require_rows
+from flobc.preparation.node_learners import open_learners
 from flobc.preparation.run_sites import list_sites
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import Treatment
@@ -445,9 +447,16 @@ def measure(text: str, centralised: str | None, leakage: str | None, data_direct
     with TemporaryDirectory(prefix="flobc-trial-") as folder:
         record = measure_simulation(simulation, workload, Path(folder))
         prepared = prepare_simulation(simulation, workload)
-        shards = build_shards(simulation.settings, require_rows(workload, "privacy attacks"))
+        shards = _load_shards(simulation.settings, workload)
         record["leakage"] = attack_chain(Path(folder), prepared, shards, simulation.settings.seed, leakage)
     return record
+
+
+def _load_shards(settings: ResolvedSettings, workload: Workload) -> Shards:
+    shards = open_learners(settings, workload).loaded
+    if shards is None:
+        raise UsageError(f"{workload.name} reads its data itself, so it has no baselines and no privacy attacks.")
+    return shards
 
 
 def measure_simulation(simulation: SimulationSpec, workload: Workload, directory: Path | None = None) -> Record:
@@ -579,11 +588,11 @@ def measure_central(simulation: SimulationSpec, workload: Workload, kind: str) -
             per round. ``best`` keeps the model with the lowest validation loss.
     """
     settings = simulation.settings
-    task = require_rows(workload, "a training without a chain")
     prepared = prepare_simulation(simulation, workload)
-    shards = build_shards(settings, task)
+    shards = _load_shards(settings, workload)
+    task = shards.task
     distinct_shards = 1 if settings.partition == "shared" else settings.trainers
-    examples = concatenate([shards.trainers[index] for index in range(distinct_shards)])
+    examples = concatenate([shards.trainers[index] for index in range(min(distinct_shards, len(shards.trainers)))])
 
     # An optimizer keeps its state only within one call of ``train``.
     rounds_per_call = settings.rounds if kind == "kept" else 1
@@ -627,9 +636,9 @@ def measure_sites_alone(simulation: SimulationSpec, workload: Workload) -> Recor
     if settings.validator_partition != BY_SITE:
         raise UsageError(f"A site alone needs its own validation data; set data.validator_partition to {BY_SITE}.")
 
-    task = require_rows(workload, "a training without a chain")
     prepared = prepare_simulation(simulation, workload)
-    shards = build_shards(settings, task)
+    shards = _load_shards(settings, workload)
+    task = shards.task
     settings_by_round = [prepared.settings.training.at_round(height) for height in range(settings.rounds)]
 
     accuracies = []

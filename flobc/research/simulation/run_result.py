@@ -210,10 +210,11 @@ class RunResult:
 
         Rows have the number ``trainer``, ``key``, ``trust_share``, ``mean_weight``, the numbers of ``accepted``,
         ``rejected`` and ``late`` updates, ``examples``, the mean virtual ``training_ms``, ``attack`` and ``site``.
+        ``examples`` is None if the task divides its data itself.
         """
         late_counts = Counter(update.trainer for update in self.undecided_updates if update.is_late)
         site_names = {site.trainer: site.name for site in self.site_nodes}
-        sizes = None if self.shards is None else self.shards.count_examples()
+        sizes = None if self.learners.shards is None else self.learners.shards.count_examples()
         summaries = TrainerTotals(self.blocks).summarize(self.state, self._numbers)
 
         return [
@@ -370,13 +371,13 @@ class RunResult:
 
     @property
     def shards(self) -> Shards | None:
-        """The examples of each node, or None if the task divides its data itself."""
-        return self.learners.shards
+        """The examples of each node, or None for a script or a Flower app."""
+        return self.learners.loaded
 
     @property
     def splits(self) -> Splits | None:
         """The whole data set, or None if the task divides its data itself."""
-        return None if self.shards is None else self.shards.splits
+        return None if self.learners.shards is None else self.learners.shards.splits
 
     @property
     def test_set(self) -> Examples | None:
@@ -386,7 +387,7 @@ class RunResult:
     @property
     def test_groups(self) -> npt.NDArray[np.str_] | None:
         """The site of each of these examples, of shape (N,), or None if the data has no groups."""
-        return None if self.shards is None else self.shards.test_groups
+        return None if self.learners.shards is None else self.learners.shards.test_groups
 
     @cached_property
     def site_tests(self) -> list[Row]:
@@ -395,7 +396,7 @@ class RunResult:
         A site is a party's file, or a group of the data. Without groups, there are no rows. A metric is NaN if a site's
         examples do not define it, such as the AUC of a single class. A script's sites measure their validation data.
         """
-        shards = self.shards
+        shards = self.learners.shards
         if shards is None or not len(shards.test):
             return list(self.script_tests)
         return measure_sites(shards.task, self.vector, shards.test, shards.test_groups, self._last_test.values)
@@ -408,26 +409,28 @@ class RunResult:
         with the lowest loss on its own validation examples. It needs no differential privacy, so in a private run it
         uses the task's own settings. The first use of this attribute does this training.
         """
-        if self.shards is None or not len(self.shards.test):
+        if self.learners.shards is None or not len(self.learners.shards.test):
             return []
-        return measure_alone(self.shards.task, self.vectors_alone, self.shards.splits, self._last_test.values)
+        return measure_alone(
+            self.learners.shards.task, self.vectors_alone, self.learners.shards.splits, self._last_test.values
+        )
 
     @cached_property
     def vectors_alone(self) -> dict[str, Vector]:
         """The models of ``sites_alone`` by site, (D,) each."""
-        if self.shards is None:
+        if self.learners.shards is None:
             return {}
 
-        task = self.shards.task
+        task = self.learners.shards.task
         is_private = self.state.params.privacy.noise
         get_settings = task.default_settings.at_round if is_private else partial(get_training, self.state)
         settings_by_round = [get_settings(height) for height in range(self.state.height)]
-        return train_sites_alone(task, self.prepared.initial_model, self.shards.splits, settings_by_round)
+        return train_sites_alone(task, self.prepared.initial_model, self.learners.shards.splits, settings_by_round)
 
     @cached_property
     def masks(self) -> dict[str, npt.NDArray[np.uint8]]:
         """For a segmentation, a test image of each site with its true mask and the last model's: (3, H, W) each."""
-        shards = self.shards
+        shards = self.learners.shards
         return {} if shards is None else segment_samples(shards.task, self.vector, shards.test, shards.test_groups)
 
     @cached_property

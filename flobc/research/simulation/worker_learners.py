@@ -110,7 +110,8 @@ class WorkerLearner(Learner):
 
     @override
     def with_examples(self, examples: Examples) -> Learner:
-        return WorkerLearner(self._learner.with_examples(examples), self._workers)
+        learner = self._learner.with_examples(examples)
+        return learner if len(examples) == 1 else WorkerLearner(learner, self._workers)  # not worth sending a model
 
     @override
     def at_round(self, height: int, read_states: Callable[[], Sequence[bytes]]) -> Learner:

@@ -166,7 +166,8 @@ class Job:
 
     def _measure_without_rows(self, vector: Vector) -> SiteFigures | None:
         """Return what the site's validator measures, or None if only a training would tell the number of patients."""
-        num_trained = self._learners.trainers[0].count_examples()
+        trainers = self._learners.trainers
+        num_trained = trainers[0].count_examples() if trainers else None
         if num_trained is None:
             return None
         self.workload.close()  # a device may have no room for a second model
@@ -238,11 +239,11 @@ class Job:
         with self._examining("packages"):
             workload = self.workload
         shards = self._learners.shards
-        trainer = self._learners.trainers[0]
+        trainers = self._learners.trainers
         if self.plan.trains and shards is not None:
             for sentence in describe_overlap(shards.splits):
                 self._warn("data", sentence)
-            if warning := describe_own_small_shards(self._genesis, {"the training data": trainer}):
+            if warning := describe_own_small_shards(self._genesis, {"the training data": trainers[0]}):
                 self._warn("data", warning)
 
         with self._examining("training"):
@@ -258,7 +259,8 @@ class Job:
                 )
 
         with self._examining("training"), closing(workload):
-            num_trained = self._try_training_step(trainer, first_model) if self.plan.trains and trainer.size else 0
+            has_examples = len(trainers) > 0 and trainers[0].size > 0
+            num_trained = self._try_training_step(trainers[0], first_model) if self.plan.trains and has_examples else 0
         return self._count_patients(num_trained)
 
     def _check_machine(self) -> None:

@@ -420,10 +420,10 @@ class TrainerHost:
     def _end_script(self, last_model: bytes) -> None:
         """Give the last model to the user's training script, so that the script can run to its end.
 
-        This happens only once, and only if the trainers have started. ``last_model`` is the
+        This happens only once, and only if the trainers have started their own loops. ``last_model`` is the
         model's digest.
         """
-        if not self._has_started or self._is_script_ending:
+        if self._workload.is_repeatable or not self._has_started or self._is_script_ending:
             return
         self._is_script_ending = True
 

@@ -69,7 +69,7 @@ class Outcome:
 
 
 class Simulator:
-    """Simulates the chain of a ``scenario``, which is YAML. ``task`` replaces the task that the scenario names."""
+    """Simulates the chain of a ``scenario``, which is YAML. ``workload`` replaces the task that the scenario names."""
 
     def __init__(self, scenario: str, workload: Workload | None) -> None:
         self._scenario = scenario
