@@ -30,7 +30,7 @@ from flobc.numerics.handles import DeviceModel, Model, RoundedChange, read_vecto
 logger = logging.getLogger(__name__)
 
 SMALLEST_PLACED = 1 << 20
-"""A smaller model crosses in less time than the arithmetic's kernels need to start. It may be stacked instead."""
+"""A smaller model has few chunks, of which the host does the last. It may be stacked with others instead."""
 _TILE = 1 << 23
 """This many coordinates are computed at a time. Their intermediate results take about 300 MB."""
 
