@@ -160,7 +160,7 @@ def test_a_validator_with_two_ranks_computes_what_one_process_does(site, python,
         vector = expected
 
     spec = build_model_spec(single.model_info(), 1024)
-    assert double.encode_model(vector, spec) == single.encode_model(vector, spec)
+    assert double.exporter.encode_model(vector, spec) == single.exporter.encode_model(vector, spec)
     for task, folder in ((single, "single"), (double, "double")):
         task.exporter.save_folder(vector, spec, Path(folder))
     for name in ("adapter_model.safetensors", "adapter_config.json", "model.safetensors"):
