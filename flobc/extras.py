@@ -18,7 +18,7 @@ from flobc.version import __version__
 
 EXTRAS = {
     "torch": ("torch", "sklearn"),
-    "data": ("pyarrow", "PIL", "pooch"),
+    "data": ("pyarrow", "chardet", "dateutil", "python_calamine", "PIL", "pooch"),
     "services": (
         "grpc",
         "grpc_health",

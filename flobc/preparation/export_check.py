@@ -11,6 +11,7 @@ from flobc.errors import UsageError
 from flobc.learning.data.data_files import read_tables
 from flobc.learning.data.disclosure import FEWEST_PERSONS, Persons, identify_persons, is_listed_from, list_revealing
 from flobc.learning.data.eligibility import select_eligible
+from flobc.learning.data.loaded_data import build_data_options
 from flobc.learning.data.repeated_ids import names_persons, recognise_id
 from flobc.learning.data.table_encoding import FORMAT, TableEncoding, drop_unlabelled, read_encoding
 from flobc.learning.data.task_uri import PREFIX, TaskUri, parse_data_name, resolve
@@ -46,7 +47,11 @@ def require_no_persons(task_name: str, encoding: Mapping[str, Any], directory: P
 
 def _list_rare(task: TaskUri, schema: TableEncoding, directory: Path | None) -> list[str]:
     try:
-        eligible, _ = select_eligible(read_tables(resolve(task.path, directory)), task.where, schema)
+        eligible, _ = select_eligible(
+            read_tables(resolve(task.path, directory), schema, build_data_options(task, directory).list_columns()),
+            task.where,
+            schema,
+        )
         table, _ = drop_unlabelled(eligible, schema.label, schema.time)
         # The cautious choice of studies would take a ward's number for a person, and refuse ordinary models.
         columns = [column for column in schema.columns if column.name in table.columns]

@@ -15,17 +15,17 @@ Missing cells of a number or date become the mean. If more than one in twenty is
 """
 
 import re
-from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
 from typing import Literal, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError
+from flobc.learning.data.cells import Cells
 from flobc.learning.data.csv_tables import Table, is_row_number_column
+from flobc.learning.data.date_forms import ISO, UnclearDates, looks_like_date, name_form, parse_dates
 from flobc.learning.data.export_conventions import (
     CODE_NAME,
     LIMIT,
@@ -38,9 +38,10 @@ from flobc.learning.data.export_conventions import (
     split_words,
     suspect_missing_codes,
 )
+from flobc.learning.data.number_forms import Numbers, parse_numbers
+from flobc.learning.task_api.task import Indices
 
 Kind = Literal["number", "date", "category", "text", "time", "unused"]
-Numbers = npt.NDArray[np.float64]
 
 FREE_TEXT = "different in nearly every row, as names and free text are"
 CONSTANT = "the same in every row"
@@ -64,15 +65,11 @@ _WHOLE_NUMBER = re.compile(r"(-?\d+)(?:\.0+|,00?)")
 FEW_GAPS = 0.05
 _MAX_DEVIATIONS = 10.0
 """Standardised values are cut at this limit, so that an outlier cannot spoil an update."""
-_DATE_FORMATS = ("%d.%m.%Y", "%Y/%m/%d", "%m/%d/%Y", "%d/%m/%Y", "%d%b%Y", "%d-%b-%Y")
-_TIME_FORMATS = ("", " %H:%M", " %H:%M:%S")
-_DAY_S = 86_400.0
 HOURS = "hours"
 _HOURS = re.compile(r"(?:([+-]?\d+) days?,? )?([+-]?)(\d+):([0-5]\d)(?::([0-5]\d(?:\.\d+)?))?")
 """A time of day, or a duration as Python and pandas write it, such as ``2 days, 3:30:00`` or ``-1 days +23:00:00``."""
 _WORD = re.compile(r"[^\W\d]{2}")
 _SEVERAL_WORDS = re.compile(r"\S\s+\S")
-_THOUSANDS = re.compile(r"[+-]?\d{1,3}(,\d{3})+(\.\d*)?")
 
 
 @dataclass(frozen=True)
@@ -85,13 +82,16 @@ class Column:
         mean: The mean of a number, or of a date in days.
         scale: Their standard deviation.
         gaps: Whether a further column marks the missing numbers or dates.
-        format: For a number, ``hours`` means times of day and durations. For a date, it is the format of
-            :func:`datetime.strptime`, or ``iso``. For a category, ``codes`` means that ``1.0`` is ``1`` and words such
-            as ``UNK`` are missing; otherwise cells are compared as they are written.
+        format: For a number, ``hours`` means times of day and durations. For a date, it is ``iso`` or the format of
+            :func:`datetime.strptime`; a file with another form is read in its own. For a category, ``codes`` means that
+            ``1.0`` is ``1`` and words such as ``UNK`` are missing; otherwise cells are compared as they are written.
         values: The values of a category that get a column each.
         why: The reason why the column is unused.
         missing: The codes that mean a missing value.
         limits: Pairs of a text such as ``<10`` and the number that it counts as.
+        aliases: Other names that a file may have for the column.
+        codes: Pairs of a text that a file may have, and the value of the category that it stands for.
+        decimal: The decimal sign of numbers such as ``1.250``, for files that do not show theirs.
     """
 
     name: str
@@ -104,6 +104,9 @@ class Column:
     why: str = ""
     missing: tuple[str, ...] = ()
     limits: tuple[tuple[str, float], ...] = ()
+    aliases: tuple[str, ...] = ()
+    codes: tuple[tuple[str, str], ...] = ()
+    decimal: str = ""
 
     @property
     def width(self) -> int:
@@ -114,16 +117,21 @@ class Column:
 
     def to_unused(self, why: str) -> Column:
         """Return the column as one that the model does not get. It keeps its codes, because criteria may read it."""
-        return Column(self.name, "unused", why=why, missing=self.missing, limits=self.limits)
+        return Column(self.name, "unused", why=why, missing=self.missing, limits=self.limits, aliases=self.aliases)
 
     def describe(self) -> str:
         """Return in words how the column is encoded."""
         return "; ".join([self._describe_kind(), *self.describe_codes()])
 
     def describe_codes(self) -> list[str]:
-        """Return a phrase for the missing codes, and one for each limit."""
+        """Return a phrase for the missing codes, and one for each limit, code and other name."""
         missing = [f"{' or '.join(self.missing)} as missing"] if self.missing else []
-        return [*missing, *(f"{text} as {number:g}" for text, number in self.limits)]
+        return [
+            *missing,
+            *(f"{text} as {number:g}" for text, number in self.limits),
+            *(f"{code} as {value}" for code, value in self.codes),
+            *(f"the column {alias} in its place" for alias in self.aliases),
+        ]
 
     def _describe_kind(self) -> str:
         if self.kind == "time":
@@ -148,9 +156,9 @@ def recognise(table: Table, name: str) -> Column:
     Raises:
         DataError: A few cells do not fit the others. The message names line and column.
     """
-    values = set(table.columns[name])
-    if len(values) <= 1:
-        return Column(name, "unused", why=CONSTANT if any(map(normalise, values)) else EMPTY)
+    cells = table.columns[name]
+    if len(cells[:_FEW_CELLS].values) <= 1 and len(cells.values) <= 1:
+        return Column(name, "unused", why=CONSTANT if any(map(normalise, cells.values)) else EMPTY)
     return recognise_kind(table, name)
 
 
@@ -159,22 +167,25 @@ def recognise_kind(table: Table, name: str) -> Column:
 
     Unlike with :func:`recognise`, a column with only one value also gets the kind of that value.
     """
-    counts = {cell: count for cell, count in Counter(table.columns[name]).items() if cell.lower() not in MISSING}
-    num_present = sum(counts.values())
+    cells = table.columns[name]
+    num_present = len(cells) - int(cells.words.map(lambda cell: cell.lower() in MISSING, bool).sum())
 
     number_column = _recognise_numbers(table, name, num_present)
     if number_column is not None:
         return number_column
 
-    filled_cells = [cell for cell in counts if cell.lower() not in NO_NUMBER]
-    if filled_cells:
-        if not np.isnan(parse_hours(filled_cells)).any():
-            return Column(name, "number", format=HOURS)
-        date_format = _find_format(table, name, filled_cells)
-        if date_format is not None:
-            return guess_codes(Column(name, "date", format=date_format), table)
+    filled_cells = [cell for cell in cells.values if cell.lower() not in NO_NUMBER]
+    if filled_cells and all(map(_HOURS.fullmatch, filled_cells)):
+        return Column(name, "number", format=HOURS)
+    if filled_cells and all(map(looks_like_date, filled_cells)):
+        try:
+            column = Column(name, "date", format=name_form(filled_cells))
+        except UnclearDates as error:
+            raise _build_unclear_dates(table, name, str(error)) from None
+        if not _parse_column(column, table).wrong_rows:
+            return guess_codes(column, table)
 
-    num_different = len(counts)
+    num_different = sum(cell.lower() not in MISSING for cell in cells.values)
     # Texts that rarely repeat are free text. The threshold is lower if there are more values than a category keeps.
     free_text_share = _LARGE_SHARE if num_different <= MAX_VALUES else 0.5
     if num_present >= _FEW_CELLS and num_different > num_present * free_text_share:
@@ -194,11 +205,11 @@ def _recognise_numbers(table: Table, name: str, num_present: int) -> Column | No
         DataError: Nearly all cells are numbers, but a few are not.
     """
     cells = table.columns[name]
-    numbers = parse_numbers(cells, table.decimal)
+    numbers = cells.numbers
     values = np.unique(numbers[~np.isnan(numbers)])
     plain_column = Column(name, "number")
     if not len(values):
-        return plain_column if all(cell.lower() in UNKNOWN for cell in set(cells)) else None
+        return plain_column if all(cell.lower() in UNKNOWN for cell in cells.values) else None
 
     if not np.isnan(numbers).any() and is_row_number_column(name, numbers):
         return Column(name, "unused", why="numbers the rows")
@@ -224,7 +235,7 @@ def _are_codes(name: str, values: Numbers, num_present: int) -> bool:
     repeat often among the ``num_present`` cells.
     """
     words = split_words(name)
-    if CODE_NAME.fullmatch(words) or set(values.tolist()) <= {0, 1}:
+    if CODE_NAME.fullmatch(words) or np.isin(values[:3], (0, 1)).all():
         return True
     max_codes = MAX_VALUES if words.endswith(" id") else _MOST_CODES
     return len(values) <= min(max_codes, num_present / _PER_CODE) and not (values % 1).any()
@@ -233,12 +244,12 @@ def _are_codes(name: str, values: Numbers, num_present: int) -> bool:
 def guess_codes(column: Column, table: Table) -> Column:
     """Return a column of numbers or dates with the missing codes and the limits that its cells suggest."""
     cells = table.columns[column.name]
-    unparsed_cells = sorted({cells[row] for row in _parse_column(column, table).wrong_rows})
+    unparsed_cells = sorted(cells.select(np.array(_parse_column(column, table).wrong_rows, np.int64)).values)
     # A text with a digit, such as "12 H", has a value that would be lost. Many different texts are not codes.
     words = [word for word in unparsed_cells if not re.search(r"\d", word)] if len(unparsed_cells) <= _FEW_CELLS else []
 
-    limits = {cell: _substitute_limit(cell, table.decimal) for cell in set(cells) if LIMIT.match(cell)}
-    limits = {cell: number for cell, number in limits.items() if not np.isnan(number)}
+    limit_rows, substitutes = _substitute_limits(cells)
+    limits = dict(zip(cells.select(limit_rows), substitutes.tolist(), strict=True))
     limits |= dict.fromkeys(filter(UNDETECTED.fullmatch, words), 0.0)
 
     missing_codes = suspect_codes(column, table) + [word for word in words if word not in limits]
@@ -250,10 +261,10 @@ def suspect_codes(column: Column, table: Table) -> list[str]:
     cells = table.columns[column.name]
     if column.kind == "date":
         # Only midnight, because programs also put times of day on these days.
-        is_placeholder = np.isin(_parse_column(column, table).numbers, parse_dates(PLACEHOLDER_DAYS, "iso"))
-        return sorted({cells[row] for row in np.flatnonzero(is_placeholder).tolist()})
+        is_placeholder = np.isin(_parse_column(column, table).numbers, parse_dates(PLACEHOLDER_DAYS, ISO))
+        return sorted(cells.select(np.flatnonzero(is_placeholder)).values)
 
-    numbers = parse_numbers(cells, table.decimal)[~mark_declared_missing(column, table)]
+    numbers = cells.numbers[~mark_declared_missing(column, table)]
     return [f"{code:.15g}" for code in suspect_missing_codes(numbers)]
 
 
@@ -290,7 +301,7 @@ def _is_mostly(cells: Sequence[str], pattern: re.Pattern[str]) -> bool:
 def fit(column: Column, table: Table) -> Column:
     """Return the column with the values that the encoding takes from ``table``, which holds only training data."""
     if column.kind == "category":
-        counts = Counter(read_categories(column, table))
+        counts = read_categories(column, table).count_values()
         frequent_values = sorted(counts, key=lambda value: (-counts[value], value))[:MAX_VALUES]
         return replace(column, mean=0.0, scale=1.0, gaps=False, values=tuple(sorted(frequent_values)), why="")
     if column.kind in ("text", "time", "unused"):
@@ -310,7 +321,7 @@ def fit(column: Column, table: Table) -> Column:
 def refit(column: Column, table: Table) -> Column:
     """Like :func:`fit`, for a column that a user has edited. A category keeps the values that the user has left."""
     if column.kind in ("number", "date"):
-        default = "iso" if column.kind == "date" else ""
+        default = ISO if column.kind == "date" else ""
         return fit(replace(column, format=default) if column.format in ("", CODES) else column, table)
     if column.kind != "category":
         return replace(column, mean=0.0, scale=1.0, gaps=False, values=())
@@ -336,7 +347,7 @@ def encode(column: Column, table: Table) -> npt.NDArray[np.float32]:
     if column.kind == "category":
         indices = {value: index for index, value in enumerate(column.values)}
         one_hot = np.zeros((len(table), len(indices) + 1), dtype=np.float32)
-        value_indices = [indices.get(value, len(indices)) for value in read_categories(column, table)]
+        value_indices = read_categories(column, table).map(lambda value: indices.get(value, len(indices)), int)
         one_hot[np.arange(len(table)), value_indices] = 1.0  # the last column is for unknown values, and is dropped
         return one_hot[:, :-1]
 
@@ -361,12 +372,13 @@ def count_changes(column: Column, table: Table) -> dict[str, int]:
     if column.kind in ("text", "time", "unused"):
         return {}
     if column.kind == "category":
-        unknown = map_cells(read_categories(column, table), lambda value: value not in column.values)
-        return {"rare or new categories, ignored": sum(unknown)}
+        unknown = read_categories(column, table).map(lambda value: value not in column.values, bool)
+        return {"rare or new categories, ignored": int(unknown.sum())}
 
     distances = np.abs(read_numbers(column, table) - column.mean) / column.scale
     limits = dict(column.limits)
-    is_limit = map_cells(table.columns[column.name], lambda cell: cell in limits or bool(LIMIT.match(cell)))
+    cells = table.columns[column.name]
+    is_limit = _mark_words(cells, lambda cell: cell in limits or bool(LIMIT.match(cell)))
     return {
         "results beyond a limit of detection, replaced by a number": int((~np.isnan(distances[is_limit])).sum()),
         "missing values, replaced by the mean": int(np.isnan(distances).sum()),
@@ -386,13 +398,24 @@ def mark_declared_missing(column: Column, table: Table) -> npt.NDArray[np.bool_]
         return np.zeros(len(cells), dtype=bool)
 
     texts = {code.casefold() for code in column.missing}
-    is_text = np.array(map_cells(cells, lambda cell: cell.casefold() in texts), dtype=bool)
-    is_number = np.isin(parse_numbers(cells, table.decimal), parse_numbers(column.missing))
-    is_missing: npt.NDArray[np.bool_] = is_text | is_number
+    is_text = _mark_words(cells, lambda cell: cell.casefold() in texts)
+    # A code such as 9,9 is written in the form of the table from which it was guessed.
+    numbers = [
+        *parse_numbers(column.missing),
+        *(file.parse(code) for file in cells.files for code in column.missing if "," in code),
+    ]
+    is_missing: npt.NDArray[np.bool_] = is_text | np.isin(cells.numbers, numbers)
     return is_missing
 
 
-def read_categories(column: Column, table: Table) -> list[str]:
+def _mark_words(cells: Cells, test: Callable[[str], bool]) -> npt.NDArray[np.bool_]:
+    """Return which cells have no number and pass a test."""
+    is_marked = np.isnan(cells.numbers)
+    is_marked[is_marked] = cells.words.map(test, bool)
+    return is_marked
+
+
+def read_categories(column: Column, table: Table) -> Cells:
     """Return the value of each cell of a category, and an empty text where it is missing."""
 
     def read(cell: str) -> str:
@@ -403,10 +426,9 @@ def read_categories(column: Column, table: Table) -> list[str]:
         whole = _WHOLE_NUMBER.fullmatch(cell)
         return whole[1] if whole else cell
 
-    values = map_cells(table.columns[column.name], read)
-    for row in np.flatnonzero(mark_declared_missing(column, table)).tolist():
-        values[row] = ""
-    return values
+    cells = table.columns[column.name]
+    missing_cells = set(cells.select(np.flatnonzero(mark_declared_missing(column, table))).values)
+    return cells.translate(lambda cell: "" if cell in missing_cells else read(cell))
 
 
 def read_numbers(column: Column, table: Table) -> Numbers:
@@ -440,28 +462,58 @@ def _parse_column(column: Column, table: Table) -> _ParsedColumn:
     """Parse a column's cells as numbers, hours or days, and apply its declared limits and missing codes."""
     cells = table.columns[column.name]
     if column.format == HOURS:
-        numbers = parse_hours(cells)
+        numbers = cells.map(_parse_hours, float)
     elif column.kind == "date":
-        numbers = parse_dates(cells, column.format)
+        try:
+            numbers = cells.gather(lambda file: file.read_days(column.format)).copy()
+        except UnclearDates as error:
+            raise _build_unclear_dates(table, column.name, str(error)) from None
     else:
-        numbers = parse_numbers(cells, table.decimal)
-        # A cell that is not a number may be a result such as "<10".
-        rows = np.flatnonzero(np.isnan(numbers)).tolist()
-        numbers[rows] = _parse_each([cells[row] for row in rows], lambda cell: _substitute_limit(cell, table.decimal))
+        numbers = cells.numbers.copy()
+        limit_rows, substitutes = _substitute_limits(cells)
+        numbers[limit_rows] = substitutes
 
     if column.limits:
         limits = {_fold_limit(text): number for text, number in column.limits}
-        declared_numbers = _parse_each(cells, lambda cell: limits.get(_fold_limit(cell), np.nan))
-        numbers = np.where(np.isnan(declared_numbers), numbers, declared_numbers)
+        declared_numbers = cells.words.map(lambda cell: limits.get(_fold_limit(cell), np.nan), float)
+        is_declared = ~np.isnan(declared_numbers)
+        numbers[np.flatnonzero(np.isnan(cells.numbers))[is_declared]] = declared_numbers[is_declared]
 
     is_missing = mark_declared_missing(column, table)
     numbers[is_missing] = np.nan
-    return _ParsedColumn(numbers, [row for row in _find_wrong(cells, numbers) if not is_missing[row]])
+    is_word = np.isnan(numbers) & ~is_missing
+    # In a column of numbers, these cells are usually its words, whose distinct texts are known already.
+    words = cells.words if np.array_equal(is_word, np.isnan(cells.numbers)) else cells.select(np.flatnonzero(is_word))
+    is_wrong = words.map(lambda cell: cell.lower() not in NO_NUMBER, bool)
+    return _ParsedColumn(numbers, np.flatnonzero(is_word)[is_wrong].tolist())
+
+
+def _build_unclear_dates(table: Table, name: str, cell: str) -> DataError:
+    cells = table.columns[name]
+    file = table.files[cells.index(cell)] if cell in cells.values else table.name
+    return DataError(
+        f"The column {name!r} of {file} has dates such as {cell}, in which day and month cannot be told apart; give "
+        'it a "format" such as "%d/%m/%Y" in the schema (`flobc docs data-dictionary`), or write them as 2024-12-31.'
+    )
+
+
+def describe_unclear_number(table: Table, name: str) -> str:
+    """Return a question if a file does not show what a cell such as ``1.250`` means, or else an empty text."""
+    cells = table.columns[name]
+    for file in cells.files:
+        cell = file.decimal[1]
+        if cell and cell in cells.values:
+            row = cells.index(cell)
+            return (
+                f"{table.locate(row)} has {cell!r} in column {name!r}, and the file does not show its decimal sign; "
+                f'is it {file.parse(cell):g}? Give the column "decimal": "." or "decimal": "," in the schema.'
+            )
+    return ""
 
 
 def _fold_limit(text: str) -> str:
-    """Return one spelling for ``<5``, ``< 5`` and ``<5.0``."""
-    return re.sub(r"\s|(?<=\d)(\.0+|,00?)$", "", text.casefold())
+    """Return one spelling for ``<5``, ``< 5`` and ``<5.0``, and one for ``<0.5`` and ``<0,5``."""
+    return re.sub(r"\s|(?<=\d)(\.0+|,00?)$", "", re.sub(r"(?<=\d),(?=\d\d?$)|(?<=\D0),", ".", text.casefold()))
 
 
 def parse_limit(cell: str, decimal: str) -> tuple[str, float]:
@@ -478,6 +530,16 @@ def _substitute_limit(cell: str, decimal: str) -> float:
     return limit / 2 if sign.startswith("<") and limit > 0 else limit
 
 
+def _substitute_limits(cells: Cells) -> tuple[Indices, Numbers]:
+    """Like :func:`_substitute_limit`, in the form of each cell's file. Return the rows that have a limit too."""
+    if not any(map(LIMIT.match, cells.words.values)):
+        return np.empty(0, np.int64), np.empty(0)
+    bounds = cells.gather(lambda file: file.bounds)
+    rows = np.flatnonzero(~np.isnan(bounds))
+    is_lower = cells.select(rows).map(lambda cell: cell[0] in "<≤", bool) & (bounds[rows] > 0)
+    return rows, np.where(is_lower, bounds[rows] / 2, bounds[rows])
+
+
 def list_declared_limits(column: Column) -> tuple[tuple[str, float], ...]:
     """Return the limits that would be read differently if the column did not list them."""
     return tuple(
@@ -491,6 +553,7 @@ def has_usual_codes(column: Column) -> bool:
     """Return whether a column has only the missing codes and limits that exports commonly have.
 
     A declared limit is usual if it means "below the limit of detection", and counts as a number from 0 to that limit.
+    Other names and mapped codes are never usual, because they can select any column or value.
     """
     for text, number in list_declared_limits(column):
         _, limit = parse_limit(text, ".")
@@ -498,56 +561,12 @@ def has_usual_codes(column: Column) -> bool:
         if not (UNDETECTED.fullmatch(text) and is_in_range):
             return False
 
-    return all(map(is_usual_missing_code, column.missing))
-
-
-def _find_wrong(cells: Sequence[str], numbers: Numbers) -> list[int]:
-    """Return the rows whose cell is neither missing nor has a number."""
-    rows = np.flatnonzero(np.isnan(numbers)).tolist()
-    wrong = {cell for cell in {cells[row] for row in rows} if cell.lower() not in NO_NUMBER}
-    return [row for row in rows if cells[row] in wrong] if wrong else []
-
-
-def parse_numbers(cells: Sequence[str], decimal: str = ".") -> Numbers:
-    """Return the cells as numbers. Cells without a finite number become NaN.
-
-    ``1,234.5``, ``12 %`` and ``$5`` are numbers too. With the decimal sign ``,`` so is ``3,14``.
-    """
-    try:
-        numbers = np.fromiter(map(float, cells), np.float64, len(cells))
-    except ValueError:
-        numbers = _parse_each(cells, lambda cell: _parse_number(cell, decimal))
-    return np.where(np.abs(numbers) <= np.finfo(np.float32).max, numbers, np.nan)
-
-
-def _parse_each(cells: Sequence[str], parse: Callable[[str], float]) -> Numbers:
-    return np.array(map_cells(cells, parse), dtype=np.float64)
-
-
-def map_cells[Result](cells: Sequence[str], function: Callable[[str], Result]) -> list[Result]:
-    """Return ``function(cell)`` for each cell. It is called only once for equal cells."""
-    known = {cell: function(cell) for cell in set(cells)}
-    return [known[cell] for cell in cells]
-
-
-def _parse_number(cell: str, decimal: str) -> float:
-    """Return a cell's number without currency sign, percent sign and thousands separators, or NaN."""
-    text = cell.strip("$€£% ")
-    if decimal == ",":
-        if "," in text:
-            text = text.replace(".", "").replace(",", ".")
-    elif _THOUSANDS.fullmatch(text):
-        text = text.replace(",", "")
-
-    try:
-        return float(text) if "_" not in text else np.nan  # Python would read 1_000 as a number
-    except ValueError:
-        return np.nan
+    return not (column.aliases or column.codes) and all(map(is_usual_missing_code, column.missing))
 
 
 def parse_hours(cells: Sequence[str]) -> Numbers:
     """Return times of day and durations, such as ``23:59`` or ``2 days, 3:30:00``, in hours. Other cells become NaN."""
-    return _parse_each(cells, _parse_hours)
+    return np.array([_parse_hours(cell) for cell in cells], np.float64)
 
 
 def _parse_hours(cell: str) -> float:
@@ -557,35 +576,3 @@ def _parse_hours(cell: str) -> float:
     days, sign, hours, minutes, seconds = match.groups()
     time = int(hours) + int(minutes) / 60 + float(seconds or 0) / 3600
     return 24.0 * int(days or 0) + (-time if sign == "-" else time)
-
-
-def parse_dates(cells: Sequence[str], form: str) -> Numbers:
-    """Return the cells as days since 1970, by a format of :func:`_find_format`; NaN for a cell that does not fit."""
-    return _parse_each(cells, lambda cell: _parse_date(cell, form))
-
-
-def _parse_date(cell: str, form: str) -> float:
-    try:
-        moment = datetime.fromisoformat(cell) if form == "iso" else datetime.strptime(cell, form)
-    except ValueError:
-        return np.nan
-    return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp() / _DAY_S
-
-
-def _find_format(table: Table, name: str, present: Iterable[str]) -> str | None:
-    """Return the format of a column of dates, or None for other texts. Dates with an unclear order are refused."""
-    distinct_cells = sorted(set(present))
-    forms = ["iso", *(f"{form}{time}" for form in _DATE_FORMATS for time in _TIME_FORMATS)]
-    # One cell rules out most formats, before all cells are parsed with the remaining ones.
-    fitting_forms = [form for form in forms if not np.isnan(_parse_date(distinct_cells[0], form))]
-    fitting_forms = [form for form in fitting_forms if not np.isnan(parse_dates(distinct_cells, form)).any()]
-
-    if len(fitting_forms) > 1:
-        first_days, other_days = (parse_dates(distinct_cells, form) for form in fitting_forms[:2])
-        unclear_indices = np.flatnonzero(first_days != other_days)
-        if len(unclear_indices):
-            raise DataError(
-                f"The column {name!r} of {table.name} has dates such as {distinct_cells[unclear_indices[0]]}, in which "
-                "day and month cannot be told apart; write them as 2024-12-31."
-            )
-    return fitting_forms[0] if fitting_forms else None

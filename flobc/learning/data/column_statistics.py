@@ -25,18 +25,19 @@ from flobc.learning.data.column_encoding import (
     GROUPING,
     MAX_VALUES,
     Column,
-    Numbers,
     list_declared_limits,
-    parse_numbers,
     read_categories,
     read_numbers,
     recognise_kind,
 )
 from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.date_forms import ISO
 from flobc.learning.data.disclosure import Persons, winsorise
 from flobc.learning.data.export_conventions import guess_event
+from flobc.learning.data.number_forms import Numbers, parse_numbers
 from flobc.learning.data.schema_checks import Spread, compare_numbers, compare_values, shorten
 from flobc.learning.data.table_encoding import Label, TableEncoding, read_encoding
+from flobc.learning.data.table_files import choose_spellings
 
 FORMAT = "flobc-statistics-1"
 _DOMINANCE = 0.9
@@ -57,6 +58,8 @@ class _Summary:
     missing: tuple[str, ...]
     limits: Mapping[str, float]
     event: str
+    aliases: tuple[str, ...]
+    codes: Mapping[str, str]
 
 
 @dataclass(frozen=True)
@@ -78,7 +81,9 @@ def compute_statistics(training: Table, encoding: TableEncoding) -> dict[str, An
     label = encoding.label
     persons = Persons(training, encoding)
 
-    label_summary = _summarise(label.column.to_unused("") if label.classes else label.column, persons)
+    label_summary = _summarise(
+        replace(label.column.to_unused(""), codes=label.codes) if label.classes else label.column, persons
+    )
     if label.event:
         label_summary["event"] = label.event
 
@@ -103,12 +108,16 @@ def _summarise(column: Column, persons: Persons) -> dict[str, Any]:
     limits = list_declared_limits(column)
     if limits:
         summary["limits"] = dict(limits)
+    if column.aliases:
+        summary["aliases"] = list(column.aliases)
+    if column.codes:
+        summary["codes"] = dict(column.codes)
 
     if column.kind == "category":
         cells = read_categories(column, table)
         rare_values = persons.find_rare(cells)
         summary["values"] = {
-            value: count for value, count in sorted(Counter(cells).items()) if value not in rare_values
+            value: count for value, count in sorted(cells.count_values().items()) if value not in rare_values
         }
     elif column.kind in ("number", "date"):
         summary |= _summarise_numbers(read_numbers(column, table), persons)
@@ -138,6 +147,7 @@ def merge_statistics(paths: Sequence[Path]) -> tuple[TableEncoding, list[str]]:
     """
     has_unique_names = len({path.name for path in paths}) == len(paths)
     parties = [_read(path, path.name if has_unique_names else str(path)) for path in sorted(paths)]
+    parties = _agree_on_names(parties)
     _require_same_layout(parties)
 
     labels = [party.label for party in parties]
@@ -163,6 +173,8 @@ def merge_statistics(paths: Sequence[Path]) -> tuple[TableEncoding, list[str]]:
         label_column.scale,
         missing=label_column.missing,
         limits=label_column.limits,
+        aliases=label_column.aliases,
+        codes=label_column.codes,
     )
     if len(classes) == 2 or any(column.kind == "time" for column in input_columns):
         outcome = outcome.with_event(_merge_events(labels) or guess_event(classes))
@@ -170,6 +182,22 @@ def merge_statistics(paths: Sequence[Path]) -> tuple[TableEncoding, list[str]]:
     # Reading the encoding back from JSON applies the checks that any schema must pass.
     encoding = TableEncoding(outcome, tuple(input_columns), parties[0].split_by)
     return read_encoding(encoding.to_json(), "The merged schema"), shorten(warnings)
+
+
+def _agree_on_names(parties: Sequence[_Party]) -> list[_Party]:
+    """Return the statistics with one spelling of each column's name."""
+    names = choose_spellings(part.column.name for party in parties for part in (party.label, *party.columns.values()))
+
+    def rename(part: _Summary, party: _Party) -> _Summary:
+        name = names[part.column.name]
+        return part if name in party.columns else replace(part, column=replace(part.column, name=name))
+
+    renamed = []
+    for party in parties:
+        columns = {part.column.name: part for part in (rename(each, party) for each in party.columns.values())}
+        split_by = party.split_by if party.split_by in columns else names.get(party.split_by, "")
+        renamed.append(replace(party, label=rename(party.label, party), columns=columns, split_by=split_by))
+    return renamed
 
 
 def _require_same_layout(parties: Sequence[_Party]) -> None:
@@ -280,12 +308,26 @@ def _merge(parts: Sequence[_Summary]) -> Column:
     if len(dict(limits)) < len(limits):
         raise DataError(f"The parties count a limit of {name!r} as different numbers; give all the same --schema.")
 
-    missing = sorted({code for part in parts for code in part.missing})
-    return replace(_merge_values(_align_kinds(parts)), missing=tuple(missing), limits=tuple(limits))
+    codes = sorted({pair for part in parts for pair in part.codes.items()})
+    if len(dict(codes)) < len(codes):
+        raise DataError(f"The parties read a code of {name!r} as different values; give all the same --schema.")
+
+    return replace(
+        _merge_values(_align_kinds(parts)),
+        missing=tuple(sorted({code for part in parts for code in part.missing})),
+        limits=tuple(limits),
+        aliases=tuple(sorted({alias for part in parts for alias in part.aliases})),
+        codes=tuple(codes),
+    )
 
 
 def _align_kinds(parts: Sequence[_Summary]) -> Sequence[_Summary]:
     """Take codes for numbers if another party has numbers. A count has few different values at a small party."""
+    if len({part.column.format for part in parts if part.column.kind == "date"}) > 1:  # each is read in its own form
+        return [
+            replace(part, column=replace(part.column, format=ISO)) if part.column.kind == "date" else part
+            for part in parts
+        ]
     return list(map(_to_numbers, parts)) if any(part.column.kind == "number" for part in parts) else parts
 
 
@@ -348,7 +390,7 @@ def _merge_numbers(column: Column, parts: Sequence[_Summary]) -> Column:
 def _read(path: Path, name: str) -> _Party:
     """Return a party's statistics. ``name`` is the file's, for messages."""
     try:
-        data = json.loads(path.read_text(encoding="utf-8"))
+        data = json.loads(path.read_bytes())
         if data["format"] != FORMAT:
             raise ValueError(f"its format is {data['format']!r}, not {FORMAT!r}")
 
@@ -392,4 +434,6 @@ def _read_summary(file: str, rows: int, item: Mapping[str, Any]) -> _Summary:
         missing=tuple(map(str, item.get("missing", ()))),
         limits={text: float(number) for text, number in item.get("limits", {}).items()},
         event=str(item.get("event", "")),
+        aliases=tuple(map(str, item.get("aliases", ()))),
+        codes={code: str(value) for code, value in item.get("codes", {}).items()},
     )

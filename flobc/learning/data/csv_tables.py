@@ -1,39 +1,52 @@
-"""Read tables from ``.csv`` files. The first line names the columns.
+"""Hold tables in memory, and read them from text files in any usual encoding and dialect.
 
-pyarrow splits a file into cells, which stay text. What a cell means is decided by FLoBC, because the genesis holds a
-digest of the encoding, and that must not depend on how a version of a library guesses types.
+chardet names the encoding, Python's ``csv.Sniffer`` the delimiter, and pyarrow splits the file into cells, which stay
+text. What a cell means is decided by FLoBC, because the genesis holds a digest of the encoding, and that must not
+depend on how a version of a library guesses types.
 """
 
 import csv
+import io
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
-from typing import Any
+from statistics import median_high
+from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError
-from flobc.learning.task_api.task import Examples
+from flobc.learning.data.cells import Cells, FileCells, import_arrow
+from flobc.learning.data.number_forms import FEWEST_FRACTIONS, LARGEST, NumberForm, find_shown_signs, parse_numbers
+from flobc.learning.task_api.task import Examples, Indices
 from flobc.text.did_you_mean import suggest
 
+_ENCODINGS = ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "cp1252", "cp1251", "cp932", "gb18030", "cp949")
+"""A table has too few words to tell the code pages of Latin scripts apart, so only the most common one is listed."""
 _DELIMITERS = ",;\t|"
+_TITLE = re.compile(r"\Asep=.\n|\A([^,;\t|\n]*\n){0,9}\n")
+_HEAD_BYTES = 2**18
+_SNIFFED = 2**15
+"""Characters. The sniffer's time grows with the square of this."""
+HEAD_ROWS = 200
+"""The form of a file is taken from this many rows at its beginning."""
 _NUMBERING = re.compile(r"unnamed: ?\d+|(.*[ _.-])?(id|index|row|row ?number|nr|no)", re.IGNORECASE)
 """Usual column names that only number the rows."""
 _INDEX = re.compile(r"unnamed: ?0|__index_level_\d+__", re.IGNORECASE)
 """Names that pandas gives to row numbers in ``.csv`` and Parquet files. After ``concat``, some numbers occur twice."""
 _FEW_ROWS = 10
 """Smaller tables are not checked for row numbers, because a real feature may count up by chance."""
-_LARGEST = float(np.finfo(np.float32).max)
 _MAX_CELL_BYTES = 131_072
 """A longer cell is most likely the rest of the file after a quotation mark that is not closed."""
 _BLOCK_BYTES = 2**24
 """pyarrow parses this much at a time, and refuses rows that are longer."""
 
 
-@dataclass(frozen=True)
+@dataclass(init=False)
 class Table:
     """The cells of a table as text.
 
@@ -42,14 +55,32 @@ class Table:
         columns: The cells of each column, by the column's name.
         files: For each row, the name of the file from which it was read.
         lines: For each row, its line in that file, counted from 1.
-        decimal: The decimal sign: a comma if semicolons separate the cells, as in many European files.
+        notes: Sentences about how the files were read.
+        warnings: Sentences about what of the files was left out.
     """
 
     name: str
-    columns: Mapping[str, Sequence[str]]
-    files: Sequence[str]
-    lines: Sequence[int]
-    decimal: str = "."
+    columns: Mapping[str, Cells]
+    files: Cells
+    lines: Indices
+    notes: tuple[str, ...]
+    warnings: tuple[str, ...]
+
+    def __init__(
+        self,
+        name: str,
+        columns: Mapping[str, Sequence[str]],
+        files: Sequence[str],
+        lines: Sequence[int] | Indices,
+        notes: Sequence[str] = (),
+        warnings: Sequence[str] = (),
+    ) -> None:
+        self.name = name
+        self.columns = {column: Cells.from_texts(cells) for column, cells in columns.items()}
+        self.files = Cells.from_texts(files)
+        self.lines = np.asarray(lines, np.int64)
+        self.notes = tuple(notes)
+        self.warnings = tuple(warnings)
 
     def __len__(self) -> int:
         return len(self.lines)
@@ -58,22 +89,18 @@ class Table:
         """Return the place of a row, to begin a message with."""
         return f"Line {self.lines[row]} of {self.files[row]}"
 
-    def select(self, rows: Sequence[int]) -> Table:
+    def select(self, rows: Sequence[int] | Indices) -> Table:
         """Return a table with these rows only, in this order."""
-        return Table(
-            name=self.name,
-            columns={name: [cells[row] for row in rows] for name, cells in self.columns.items()},
-            files=[self.files[row] for row in rows],
-            lines=[self.lines[row] for row in rows],
-            decimal=self.decimal,
-        )
+        indices = np.asarray(rows, np.int64)
+        columns = {name: cells.select(indices) for name, cells in self.columns.items()}
+        return Table(self.name, columns, self.files.select(indices), self.lines[indices], self.notes, self.warnings)
 
 
 def join_tables(name: str, tables: Sequence[Table]) -> Table:
     """Return one table with the rows of all tables.
 
     Raises:
-        DataError: Their columns or decimal signs differ.
+        DataError: Their columns differ.
     """
     first = tables[0]
     for table in tables[1:]:
@@ -83,13 +110,15 @@ def join_tables(name: str, tables: Sequence[Table]) -> Table:
                 raise DataError(
                     f"{one.name} has no column {missing[0]!r}, but {other.name} has; all files need the same columns."
                 )
-        if table.decimal != first.decimal:
-            raise DataError(f"{table.name} and {first.name} separate their cells differently; write both with commas.")
 
-    columns = {column: [cell for table in tables for cell in table.columns[column]] for column in first.columns}
-    files = [file for table in tables for file in table.files]
-    lines = [line for table in tables for line in table.lines]
-    return Table(name, columns, files, lines, first.decimal)
+    return Table(
+        name,
+        {column: Cells.join([table.columns[column] for table in tables]) for column in first.columns},
+        Cells.join([table.files for table in tables]),
+        np.concatenate([table.lines for table in tables]),
+        [note for table in tables for note in table.notes],
+        [warning for table in tables for warning in table.warnings],
+    )
 
 
 def read_table(path: Path) -> Table:
@@ -98,49 +127,143 @@ def read_table(path: Path) -> Table:
     Raises:
         DataError: The file is unreadable or empty, two columns have one name, or a line has missing cells.
     """
-    header, delimiter = read_header(path)
-    header = [name or f"Unnamed: {index}" for index, name in enumerate(header)]
-    require_names(path, header)
+    text = _read_text(path)
+    header = name_columns(path, text.header)
+    columns, lines = _read_cells(path, text, header)
+    return build_file_table(path, dict(zip(header, columns, strict=True)), lines, text.delimiter, text.notes)
 
-    cells, lines = _read_cells(path, header, delimiter)
-    columns = {name: _list_texts(column) for name, column in zip(header, cells, strict=True)}
-    if not lines:
+
+def find_header(rows: Sequence[Sequence[str]]) -> int:
+    """Return which of a file's first rows names the columns: the first that is nearly as full as a typical row.
+
+    Examples:
+        >>> find_header([["Ward 3", "", ""], [], ["", "age", "sex"], ["0", "54", "f"], ["1", "61", "m"]])
+        2
+    """
+    # The first cell always counts, because pandas and R give no name to their row numbers.
+    sizes = [1 + sum(map(bool, row[1:])) if any(row) else 0 for row in rows]
+    typical = median_high([size for size in sizes if size] or [0])
+    return next((index for index, size in enumerate(sizes) if 3 * size > 2 * typical), 0)
+
+
+def name_columns(path: Path, header: Sequence[str]) -> list[str]:
+    """Return a name for each column.
+
+    Raises:
+        DataError: Two columns have one name.
+    """
+    names = [name or f"Unnamed: {index}" for index, name in enumerate(header)]
+    require_names(path, names)
+    return names
+
+
+def build_file_table(
+    path: Path, columns: Mapping[str, Any], lines: Indices, delimiter: str, notes: Sequence[str]
+) -> Table:
+    """Return the table of one file, without the empty rows that spreadsheets leave at the end.
+
+    Args:
+        path: The file.
+        columns: A chunked Arrow array of strings for each column, by its name.
+        lines: The line of each row.
+        delimiter: The character between the cells.
+        notes: Sentences about how the file was read.
+
+    Raises:
+        DataError: There is no row.
+    """
+    num_rows = len(lines)
+    while num_rows and len(columns) > 1 and not any(texts[num_rows - 1].as_py() for texts in columns.values()):
+        num_rows -= 1
+    if not num_rows:
         raise DataError(f"{path} holds no examples; give at least one line below the names of the columns.")
 
-    decimal = "," if delimiter == ";" else "."
-    return Table(path.name, columns, files=[path.name] * len(lines), lines=lines, decimal=decimal)
+    shown: frozenset[str] = frozenset()
+    for texts in columns.values():
+        shown |= _find_decimal_signs(texts, delimiter)
+    form = NumberForm(delimiter, shown)
+
+    cells = {name: Cells([FileCells(texts.slice(0, num_rows), form)]) for name, texts in columns.items()}
+    files = Cells.from_texts([path.name]).select(np.zeros(num_rows, np.int64))
+    return Table(path.name, cells, files, lines[:num_rows], notes)
+
+
+def _find_decimal_signs(texts: Any, delimiter: str) -> frozenset[str]:
+    """Return the decimal signs that a column's first cells show, if there are enough to be sure that they are such."""
+    cells = {cell for cell in texts.slice(0, HEAD_ROWS).to_pylist() if "," in cell or "." in cell}
+    if len(cells) < FEWEST_FRACTIONS:
+        return find_shown_signs(cells) & {NumberForm(delimiter).usual}
+    return frozenset() if np.isnan(parse_numbers(cells, ",")).any() else find_shown_signs(cells)
 
 
 def write_table(table: Table, path: Path) -> None:
     """Write a table as a file that :func:`read_table` reads as the same table."""
+    has_commas = any("," in file.form.signs for cells in table.columns.values() for file in cells.files)
     with path.open("w", newline="", encoding="utf-8") as file:
-        writer = csv.writer(file, delimiter=";" if table.decimal == "," else ",", lineterminator="\n")
+        writer = csv.writer(file, delimiter=";" if has_commas else ",", lineterminator="\n")
         writer.writerows([list(table.columns), *zip(*table.columns.values(), strict=True)])
 
 
-def read_header(path: Path) -> tuple[list[str], str]:
-    """Return the names of the columns, and the character that separates cells.
+class _Text(NamedTuple):
+    """A file in UTF-8, from its ``header`` on. ``num_skipped`` lines were above that."""
 
-    Raises:
-        DataError: The file is missing, unreadable or not UTF-8.
-    """
+    content: bytes
+    delimiter: str
+    header: list[str]
+    num_skipped: int
+    notes: list[str]
+
+
+def _read_text(path: Path) -> _Text:
     if not path.is_file():
         raise DataError(f"There is no file {path}; check the path.")
 
     try:
-        with path.open(newline="", encoding="utf-8-sig") as file:
-            first_line = file.readline()
-            # The delimiter is the character that splits the first line into the most cells.
-            delimiter = max(
-                _DELIMITERS, key=lambda candidate: len(next(csv.reader([first_line], delimiter=candidate), []))
-            )
-            file.seek(0)
-            return [name.strip() for name in next(csv.reader(file, delimiter=delimiter), [])], delimiter
-    except (OSError, UnicodeDecodeError, csv.Error) as error:
-        raise _build_unreadable(path, error) from error
+        content, encoding = _convert_to_utf8(path.read_bytes())
+        end = content.find(b"\n", _HEAD_BYTES)
+        head = io.StringIO(content[: end if end > 0 else None].decode(), newline=None).read()
+        delimiter = _sniff_delimiter(head)
+
+        reader = csv.reader(io.StringIO(head), delimiter=delimiter)
+        rows: list[tuple[list[str], int]] = [([], 0)]  # each with its last line
+        with suppress(csv.Error):  # a cell is too long, which is reported later with its line
+            rows += (([cell.strip() for cell in row], reader.line_num) for row in islice(reader, HEAD_ROWS))
+    except UnicodeError as error:
+        raise DataError(f"Cannot read {path} as a table: it is not UTF-8 text; save it as CSV with UTF-8.") from error
+    except OSError as error:
+        raise DataError(f"Cannot read {path} as a table: {error}.") from error
+
+    index = find_header([row for row, _ in rows])
+    num_skipped = rows[index - 1][1] if index else 0
+    notes = [] if encoding.lower().startswith("utf") else [f"{path.name} is read as {encoding}"]
+    if num_skipped:
+        notes.append(f"the columns of {path.name} are named in line {num_skipped + 1}")
+        content = re.split(rb"\r\n?|\n", content, maxsplit=num_skipped)[-1]
+    return _Text(content, delimiter, rows[index][0], num_skipped, notes)
 
 
-def _read_cells(path: Path, header: Sequence[str], delimiter: str) -> tuple[list[Any], list[int]]:
+def _convert_to_utf8(content: bytes) -> tuple[bytes, str]:
+    """Return a file's text in UTF-8, and the name of the encoding that it had."""
+    import chardet  # noqa: PLC0415 - services that read no data do not need it
+
+    has_late_accents = content[:_HEAD_BYTES].isascii() and not content.isascii()
+    max_bytes = len(content) if has_late_accents else _HEAD_BYTES
+    encoding = chardet.detect(content, max_bytes=max_bytes, include_encodings=_ENCODINGS)["encoding"] or "utf-8"
+    return content if encoding == "utf-8" else content.decode(encoding).encode(), encoding
+
+
+def _sniff_delimiter(head: str) -> str:
+    lines = _TITLE.sub("", head).split("\n")[:HEAD_ROWS]
+    # Free text misleads the sniffer, so it chooses among the characters of the first line, unless that may be a title.
+    candidates = "".join(delimiter for delimiter in _DELIMITERS if delimiter in lines[0])
+    may_be_title = not candidates or not all(lines[1:2])
+    try:
+        return csv.Sniffer().sniff("\n".join(lines)[:_SNIFFED], _DELIMITERS if may_be_title else candidates).delimiter
+    except csv.Error:  # there is one column, or lines of different lengths, which are reported later
+        return max(_DELIMITERS, key=lines[0].count)
+
+
+def _read_cells(path: Path, text: _Text, header: Sequence[str]) -> tuple[list[Any], Indices]:
     """Return the cells below the header as one Arrow array of strings per column, and the line of each row.
 
     Empty lines are skipped.
@@ -149,41 +272,31 @@ def _read_cells(path: Path, header: Sequence[str], delimiter: str) -> tuple[list
     import pyarrow.csv  # noqa: PLC0415
 
     if not header:
-        raise DataError(
-            f"{path} holds no examples, or begins with an empty line; its first line must name the columns."
-        )
+        raise DataError(f"{path} holds no examples; its first line must name the columns.")
 
-    ragged_rows = []
+    ragged_rows: dict[bytes, int] = {}
 
     def skip_ragged(row: Any) -> str:
-        ragged_rows.append(row)
-        return "skip"
+        ragged_rows[row.text.encode()] = row.actual_columns
+        return "error" if len(ragged_rows) > HEAD_ROWS else "skip"
 
+    content = text.content
+    has_quotes = b'"' in content
     try:
-        content = path.read_bytes()
-        content.decode()  # pyarrow's error for other encodings cannot be told from its other errors
         table = pyarrow.csv.read_csv(
             pyarrow.BufferReader(content),
-            # With threads, pyarrow does not know the number of a ragged row.
-            pyarrow.csv.ReadOptions(column_names=header, use_threads=False, block_size=_BLOCK_BYTES),
-            pyarrow.csv.ParseOptions(delimiter=delimiter, newlines_in_values=True, invalid_row_handler=skip_ragged),
+            pyarrow.csv.ReadOptions(column_names=header, block_size=_BLOCK_BYTES),
+            pyarrow.csv.ParseOptions(
+                delimiter=text.delimiter, newlines_in_values=has_quotes, invalid_row_handler=skip_ragged
+            ),
             pyarrow.csv.ConvertOptions(column_types=dict.fromkeys(header, pyarrow.string())),
         )
-    except (OSError, UnicodeDecodeError, pyarrow.ArrowException) as error:
-        raise _build_unreadable(path, error) from error
+    except pyarrow.ArrowException as error:
+        _require_no_ragged(path, text, ragged_rows)
+        raise DataError(f"Cannot read {path} as a table: {error}.") from error
+    _require_no_ragged(path, text, ragged_rows)
 
-    # Messages name lines of the file, and a row spans several lines if its cells contain line breaks.
-    line_breaks = np.zeros(len(table), np.int64)
-    if b'"' in content:  # only quoted cells can contain line breaks
-        for column in table.columns:
-            line_breaks += pyarrow.compute.count_substring_regex(column, r"\r\n|\r|\n").to_numpy()
-    if ragged_rows:
-        row = ragged_rows[0]
-        # Only the rows before the ragged one decide where it begins, so its own line breaks count as 0.
-        line = _find_lines(content, [*line_breaks[: row.number - 1], 0])[-1]
-        raise DataError(f"Line {line} of {path} has {row.actual_columns} values, but there are {len(header)} columns.")
-
-    lines = _find_lines(content, line_breaks.tolist())
+    lines = text.num_skipped + _find_lines(content, table, {b"", *ragged_rows})
     for name, column in zip(header, table.columns, strict=True):
         too_long = np.flatnonzero(pyarrow.compute.binary_length(column).to_numpy() > _MAX_CELL_BYTES)
         if too_long.size:
@@ -194,31 +307,37 @@ def _read_cells(path: Path, header: Sequence[str], delimiter: str) -> tuple[list
     return table.slice(1).columns, lines[1:]  # without the header
 
 
-def _find_lines(content: bytes, breaks: Sequence[int]) -> list[int]:
-    """Return the line on which each row begins, from 1. ``breaks`` counts the line breaks inside each row's cells."""
-    is_empty = [not line for line in content.splitlines()]
+def _require_no_ragged(path: Path, text: _Text, ragged_rows: Mapping[bytes, int]) -> None:
+    """Check that only blank lines have another number of cells than the header. ``ragged_rows`` has these numbers."""
+    sizes = {row.splitlines()[0]: size for row, size in ragged_rows.items() if row.strip()}
+    if sizes:
+        lines = enumerate(text.content.splitlines(), text.num_skipped + 1)
+        number, line = next((number, line) for number, line in lines if line in sizes)
+        raise DataError(
+            f"Line {number} of {path} has {sizes[line]} values, but there are {len(text.header)} columns; correct or "
+            f"remove {line[:40].decode(errors='replace')!r}."
+        )
+
+
+def _find_lines(content: bytes, table: Any, skipped: set[bytes]) -> Indices:
+    """Return the line on which each row begins, from 1. A row spans several lines if its cells contain line breaks."""
+    if content.count(b"\n") + (not content.endswith(b"\n")) == len(table):
+        return np.arange(1, len(table) + 1)
+
+    breaks = np.zeros(len(table), np.int64)
+    if b'"' in content:  # only quoted cells can contain line breaks
+        for column in table.columns:
+            breaks += import_arrow().compute.count_substring_regex(column, r"\r\n|\r|\n").to_numpy()
+    is_skipped = [line in skipped for line in content.splitlines()]
 
     lines = []
     index = 0
-    for count in breaks:
-        while is_empty[index]:
+    for count in breaks.tolist():
+        while is_skipped[index]:
             index += 1
         lines.append(index + 1)
         index += 1 + count
-    return lines
-
-
-def _list_texts(column: Any) -> list[str]:
-    """Return the cells of an Arrow array without surrounding spaces. Equal cells share one object, to save memory."""
-    encoded = column.combine_chunks().dictionary_encode()
-    texts = [text.strip() for text in encoded.dictionary.to_pylist()]
-    return [texts[index] for index in encoded.indices.to_numpy().tolist()]
-
-
-def _build_unreadable(path: Path, error: Exception) -> DataError:
-    if isinstance(error, UnicodeDecodeError):
-        return DataError(f"Cannot read {path} as a table: it is not UTF-8 text; save it as CSV with UTF-8.")
-    return DataError(f"Cannot read {path} as a table: {error}.")
+    return np.array(lines)
 
 
 def require_names(path: Path, header: Sequence[str]) -> None:
@@ -282,7 +401,8 @@ def read_csv(path: Path, label: str = "label") -> Examples:
         DataError: The file is unreadable, lacks the label, has a column of row numbers, or has a cell that is not a
             finite number.
     """
-    header, delimiter = read_header(path)
+    text = _read_text(path)
+    header = text.header
     if label not in header:
         raise DataError(
             f"{path} has no column {label!r}{suggest(label, header)} Its first line should name the columns, "
@@ -290,7 +410,7 @@ def read_csv(path: Path, label: str = "label") -> Examples:
         )
     require_names(path, header)
 
-    cells, lines = _read_cells(path, header, delimiter)
+    cells, lines = _read_cells(path, text, header)
     table = np.column_stack(
         [_parse_numbers(path, name, column, lines) for name, column in zip(header, cells, strict=True)]
     )
@@ -303,11 +423,11 @@ def read_csv(path: Path, label: str = "label") -> Examples:
     )
 
 
-def _parse_numbers(path: Path, name: str, column: Any, lines: Sequence[int]) -> npt.NDArray[np.float64]:
+def _parse_numbers(path: Path, name: str, column: Any, lines: Indices) -> npt.NDArray[np.float64]:
     """Return the numbers in an Arrow array of strings, or raise DataError with the line of the first wrong cell."""
     with suppress(ValueError):
         numbers: npt.NDArray[np.float64] = column.cast("float64").to_numpy()
-        if np.all(np.abs(numbers) <= _LARGEST):
+        if np.all(np.abs(numbers) <= LARGEST):
             return numbers
 
     # pyarrow does not say which cell is wrong, and also refuses numbers with spaces around them.
@@ -317,7 +437,7 @@ def _parse_numbers(path: Path, name: str, column: Any, lines: Sequence[int]) -> 
             values.append(float(text))
         except ValueError:
             raise DataError(f"Line {line} of {path} has {text!r} in column {name!r}, not a number.") from None
-        if not abs(values[-1]) <= _LARGEST:
+        if not abs(values[-1]) <= LARGEST:
             raise DataError(
                 f"Line {line} of {path} has {text.strip()!r} in column {name!r}, which is not finite; fill it in, or "
                 "remove the line."

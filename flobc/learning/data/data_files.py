@@ -1,23 +1,24 @@
 """Find the files of data that a path means, and those that would be left out."""
 
 import re
+from collections.abc import Iterable
 from pathlib import Path
 
 from flobc.errors import DataError
-from flobc.learning.data.csv_tables import Table, join_tables
+from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.image_folder import (
     PARTS,
     is_picture,
     list_visible,
 )
 from flobc.learning.data.loaded_data import show_first
-from flobc.learning.data.parquet_and_arrow import (
-    is_arrow,
-    read_any_table,
-)
+from flobc.learning.data.parquet_and_arrow import is_arrow
+from flobc.learning.data.table_encoding import TableEncoding
+from flobc.learning.data.table_files import read_files
 from flobc.learning.data.task_uri import CHAT_FILE
+from flobc.learning.data.workbooks import WORKBOOKS
 
-TABLES = (".csv", ".tsv", ".parquet")
+TABLES = (".csv", ".tsv", ".parquet", *WORKBOOKS)
 """Endings of files that are tables."""
 _OTHER_DATA = re.compile(
     r"\.(csv|tsv|parquet|npz|npy|txt|tab|dat|data|xls[xmb]?|ods|jsonl?|xml|dta|xpt|rds|rdata|arff|mat|h5"
@@ -50,12 +51,22 @@ def list_files(path: Path) -> list[Path]:
 
     entries = list_visible(path)
     files = [entry for entry in entries if entry.suffix.lower() in (*TABLES, ".npz")]
+    # A workbook is no site if a table was saved from it, if it only describes arrays or images, or if Excel locks one.
+    others = [file for file in files if file.suffix.lower() not in WORKBOOKS]
+    if any(file.suffix.lower() == ".npz" for file in others) or (not others and files and _has_other_data(path)):
+        files = others
+    stems = {file.stem for file in others}
+    files = [file for file in files if file in others or not (file.stem in stems or file.name.startswith("~$"))]
     if files:
         return files
 
     chats = [entry for entry in entries if entry.suffix.lower() == CHAT_FILE]
     # In a folder with images, JSON lines are descriptions of the images, not chats.
     return chats if chats and not any(map(is_picture, path.rglob("*"))) else []
+
+
+def _has_other_data(folder: Path) -> bool:
+    return any(folder.glob(f"*{CHAT_FILE}")) or any(map(is_picture, folder.glob("*/**/*")))
 
 
 def list_chat_files(path: Path) -> list[Path]:
@@ -99,14 +110,18 @@ def _looks_like_data(path: Path) -> bool:
     return _OTHER_DATA.search(path.name) is not None and not _ABOUT_DATA.match(path.name)
 
 
-def read_tables(path: Path) -> Table:
+def read_tables(path: Path, schema: TableEncoding | None = None, named: Iterable[str] = ()) -> Table:
     """Return the rows of a table, or of all tables in a folder, for a model of tables.
+
+    Args:
+        path: The file or folder.
+        schema: The encoding that says how the columns are called and read, if there is one.
+        named: The names of further columns that the user has given.
 
     Raises:
         DataError: There is no table, one is damaged, or their columns differ.
     """
-    files = list_files(path)
-    tables = [read_any_table(file) for file in ([path] if is_arrow(path) else files)]
-    if not tables:
+    files = [path] if is_arrow(path) else list_files(path)
+    if not files:
         raise DataError(f"{path} holds no table, but the model was trained on one; check both paths.")
-    return join_tables(path.name, tables)
+    return read_files(path.name, files, schema, named)

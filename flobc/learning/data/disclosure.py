@@ -9,15 +9,17 @@ from collections import Counter
 from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import replace
 from math import floor, log10, sqrt
+from typing import cast
 
 import numpy as np
+import numpy.typing as npt
 
 from flobc.errors import DataError
+from flobc.learning.data.cells import Cells
 from flobc.learning.data.column_encoding import (
     CONSTANT,
     EMPTY,
     Column,
-    Numbers,
     fit,
     list_declared_limits,
     normalise,
@@ -26,6 +28,7 @@ from flobc.learning.data.column_encoding import (
 )
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.export_conventions import UNDETECTED, is_usual_missing_code
+from flobc.learning.data.number_forms import Numbers
 from flobc.learning.data.repeated_ids import find_person_column
 from flobc.learning.data.table_encoding import Label, TableEncoding
 from flobc.learning.task_api.task import Indices
@@ -72,11 +75,25 @@ class Persons:
 
     def count[Value: Hashable](self, values: Iterable[Value]) -> Counter[Value]:
         """Return how many persons have each value. There is one value for each row."""
+        if isinstance(values, Cells):
+            return cast("Counter[Value]", count_persons(values, self.numbers))
         return Counter(value for value, _ in set(zip(values, self.numbers.tolist(), strict=True)))
+
+    def have_enough(self, is_chosen: npt.NDArray[np.bool_]) -> bool:
+        """Return whether the chosen rows belong to at least ``min_patients`` persons."""
+        return bool(np.count_nonzero(np.bincount(self.numbers[is_chosen])) >= self.min_patients)
 
     def find_rare[Value: Hashable](self, values: Iterable[Value]) -> set[Value]:
         """Return the values that too few persons have. There is one value for each row."""
         return {value for value, count in self.count(values).items() if count < self.min_patients}
+
+
+def count_persons(cells: Cells, persons: Indices) -> Counter[str]:
+    """Return how many persons have each text. There is one cell and one person for each row."""
+    num_values = len(cells.values)
+    pairs = np.sort(persons * num_values + cells.codes)
+    counts = np.bincount(pairs[np.diff(pairs, prepend=-1) != 0] % num_values)
+    return Counter(dict(zip(cells.values, counts.tolist(), strict=True)))
 
 
 def identify_persons(table: Table, column: str) -> Indices:
@@ -84,8 +101,7 @@ def identify_persons(table: Table, column: str) -> Indices:
     if not column:
         return np.arange(len(table))
     # Rows without a name may all be of one person.
-    plain = [normalise(name).removesuffix(".0") for name in table.columns[column]]
-    return np.unique(plain, return_inverse=True)[1]
+    return table.columns[column].translate(lambda name: normalise(name).removesuffix(".0")).rank()
 
 
 def count_needed_for_mean(min_patients: int) -> int:
@@ -104,18 +120,17 @@ def winsorise(numbers: Numbers, persons: Indices, min_patients: int) -> Numbers:
     Returns:
         The cut numbers, or only NaN if too few persons have any.
     """
-
-    def find_limit(rows: Indices) -> float:
-        """Return the number at which these sorted rows have reached ``min_patients`` different persons."""
-        first_places = np.sort(np.unique(persons[rows], return_index=True)[1])
-        return float(numbers[rows[first_places[min_patients - 1]]])
-
-    known_rows = np.flatnonzero(~np.isnan(numbers))
-    if len(np.unique(persons[known_rows])) < count_needed_for_mean(min_patients):
+    # Each person's lowest and highest number. They stay NaN for a person without any.
+    lowest, highest = np.full((2, persons.max(initial=0) + 1), np.nan)
+    np.fmin.at(lowest, persons, numbers)
+    np.fmax.at(highest, persons, numbers)
+    is_known = ~np.isnan(lowest)
+    if is_known.sum() < count_needed_for_mean(min_patients):
         return np.full_like(numbers, np.nan)
 
-    ascending_rows = known_rows[np.argsort(numbers[known_rows])]
-    return np.clip(numbers, find_limit(ascending_rows), find_limit(ascending_rows[::-1]))
+    lower_limit = np.partition(lowest[is_known], min_patients - 1)[min_patients - 1]
+    upper_limit = np.partition(highest[is_known], -min_patients)[-min_patients]
+    return np.clip(numbers, float(lower_limit), float(upper_limit))
 
 
 def protect_encoding(
@@ -227,7 +242,7 @@ def list_rare_classes(encoding: TableEncoding, persons: Persons) -> list[str]:
     classes = encoding.label.classes
     if not classes:
         return []
-    return sorted(persons.find_rare(classes[number] for number in encoding.encode_labels(persons.table)))
+    return sorted(persons.find_rare(Cells.from_texts(classes).select(encoding.encode_labels(persons.table))))
 
 
 def _list_rare_codes(column: Column, table: Table, person_column: str, min_patients: int) -> list[str]:
@@ -240,8 +255,7 @@ def _list_rare_codes(column: Column, table: Table, person_column: str, min_patie
     if not words or column.name not in table.columns:
         return []
 
-    pairs = set(zip(table.columns[column.name], identify_persons(table, person_column).tolist(), strict=True))
-    counts = Counter(cell for cell, _ in pairs)
+    counts = count_persons(table.columns[column.name], identify_persons(table, person_column))
     return [word for word in words if 0 < counts[word] < min_patients]
 
 
@@ -349,7 +363,7 @@ def _protect_category(column: Column, persons: Persons) -> Column:
     values = tuple(value for value in column.values if counts[value] >= persons.min_patients)
 
     # The column is kept only if enough persons have another value than the first one.
-    is_varied = any(values) and persons.count(cell == values[0] for cell in cells)[False] >= persons.min_patients
+    is_varied = any(values) and persons.have_enough(~cells.mark(values[0]))
     return replace(column, values=values) if is_varied else column.to_unused(_TOO_FEW)
 
 
@@ -360,7 +374,7 @@ def _protect_numbers(column: Column, persons: Persons) -> Column:
     if not is_known.any():
         return column.to_unused(_TOO_FEW)
 
-    has_gaps = column.gaps and persons.count(is_known.tolist())[False] >= persons.min_patients
+    has_gaps = column.gaps and persons.have_enough(~is_known)
     if not has_gaps and not np.ptp(numbers[is_known]):
         return column.to_unused(_TOO_FEW)
 

@@ -11,18 +11,16 @@ from flobc.errors import DataError, UsageError
 from flobc.learning.data.column_encoding import (
     CODES,
     Column,
-    Numbers,
-    map_cells,
-    parse_dates,
     parse_limit,
-    parse_numbers,
     read_categories,
     read_numbers,
     recognise_kind,
     suspect_codes,
 )
 from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.date_forms import ISO, parse_dates
 from flobc.learning.data.export_conventions import NO_NUMBER
+from flobc.learning.data.number_forms import Numbers, parse_numbers
 from flobc.learning.data.table_encoding import TableEncoding
 from flobc.learning.data.task_uri import parse_criterion
 from flobc.text.did_you_mean import suggest
@@ -87,17 +85,17 @@ def _compare(table: Table, criterion: str, columns: Mapping[str, Column]) -> npt
     limit = parse_numbers([value])[0]
 
     if sign in _EQUALITIES:  # a cell may equal the value as a text or as a number
-        is_equal = (np.array(cells) == value) | (parse_numbers(cells, table.decimal) == limit)
+        is_equal = cells.mark(value) | (cells.numbers == limit)
         return np.asarray(compare(is_equal, True) & _mark_known(column, table, value))
 
     if not np.isnan(limit):  # a cell such as "<10" stands for a range, whose two ends must meet the criterion
         lowest, highest = _read_ranges(replace(column, kind="number"), table)
         return np.asarray(compare(lowest, limit) & compare(highest, limit))
 
-    day = parse_dates([value], "iso")[0]
+    day = parse_dates([value], ISO)[0]
     if np.isnan(day):
         raise UsageError(f"--where {criterion!r} needs a number after {sign}, or a date such as 2024-12-31.")
-    days = read_numbers(column if column.kind == "date" else replace(column, kind="date", format="iso"), table)
+    days = read_numbers(column if column.kind == "date" else replace(column, kind="date", format=ISO), table)
     # "Until 31 December" includes the evening of that day.
     return np.asarray(compare(days if ":" in value else np.floor(days), day))
 
@@ -107,18 +105,19 @@ def _mark_known(column: Column, table: Table, named: str) -> npt.NDArray[np.bool
     cell_format = column.format if column.kind == "category" else CODES
     values = read_categories(replace(column, format=cell_format, values=(*column.values, named)), table)
     absent = NO_NUMBER if column.kind in ("number", "date", "time") else {""}
-    return np.array([value.lower() not in absent for value in values])
+    return values.map(lambda value: value.lower() not in absent, bool)
 
 
 def _read_ranges(column: Column, table: Table) -> tuple[Numbers, Numbers]:
     """Return the lowest and the highest value that each cell can stand for."""
     lowest = read_numbers(column, table)
     highest = lowest.copy()
-    limits = map_cells(table.columns[column.name], lambda cell: parse_limit(cell, table.decimal))
+    cells = table.columns[column.name]
+    bounds = cells.gather(lambda file: file.bounds)
 
-    for row, (sign, limit) in enumerate(limits):
-        if not sign or np.isnan(limit + lowest[row]):
-            continue
+    rows = np.flatnonzero(~np.isnan(bounds + lowest))
+    for row, cell, limit in zip(rows.tolist(), cells.select(rows), bounds[rows].tolist(), strict=True):
+        sign, _ = parse_limit(cell, ".")
 
         # One end of the range is at the stated limit, and the other is as far away as possible.
         if sign.startswith(">"):

@@ -87,7 +87,11 @@ def suspect_missing_codes(numbers: npt.NDArray[np.float64]) -> list[float]:
         [-9.0, 999.0]
     """
     values, counts = np.unique(numbers[~np.isnan(numbers)], return_counts=True)
-    is_candidate = np.array([_MISSING_CODE.fullmatch(f"{value:.15g}") is not None for value in values.tolist()], bool)
+    # A code is whole, or begins with 99 and is just below the next whole number.
+    is_candidate = (values == np.floor(values)) | (np.abs(values) % 100 >= 99.89)
+    is_candidate[is_candidate] = [
+        bool(_MISSING_CODE.fullmatch(f"{value:.15g}")) for value in values[is_candidate].tolist()
+    ]
     is_candidate |= values >= _find_remote_codes(values[~is_candidate], counts[~is_candidate])
     ordinary_values = values[~is_candidate]
     if len(ordinary_values) < 2:

@@ -1,14 +1,16 @@
 """Find the guesses about a table that a user must confirm, because they discard or reinterpret values (RESULTS-18)."""
 
 import re
-from collections import Counter
 from collections.abc import Iterator, Sequence
+
+import numpy as np
 
 from flobc.errors import DataError
 from flobc.learning.data.column_encoding import (
     FREE_TEXT,
     MAX_VALUES,
     Column,
+    describe_unclear_number,
     list_declared_limits,
     mark_declared_missing,
     read_categories,
@@ -44,14 +46,16 @@ def list_questions(whole: Table, included: Table, guessed: TableEncoding) -> lis
     questions = list(_ask_about_codes(label.column, whole, [text for text, _ in label.limits]))
     questions += describe_numbers_as_classes(included, label)
 
-    unknown_cells = [
-        cell for cell in whole.columns[label.name] if cell.lower() in UNKNOWN and cell.lower() not in MISSING
-    ]
+    words = whole.columns[label.name].words
+    unknown_cells = words.select(np.flatnonzero(words.map(lambda cell: cell.lower() in UNKNOWN - MISSING, bool)))
     if label.classes and len(unknown_cells) > _MAX_DISCARDED_SHARE * len(whole):
         questions.append(
             f"{len(unknown_cells)} of {len(whole)} rows have a {label.name} such as {unknown_cells[0]!r}; is it "
             "missing, as guessed, or a class?"
         )
+
+    quantities = [column for column in (label.column, *guessed.columns) if column.kind in ("number", "time")]
+    questions += filter(None, (describe_unclear_number(whole, column.name) for column in quantities))
 
     for column in guessed.columns:
         questions += _ask_about_codes(column, whole, [text for text, _ in list_declared_limits(column)])
@@ -96,7 +100,8 @@ def _ask_about_codes(column: Column, table: Table, limits: Sequence[str]) -> Ite
 
 def _ask_about_texts(column: Column, table: Table) -> Iterator[str]:
     """Yield a question if a column of texts looks like quantities, or if its frequent values leave out many rows."""
-    counts = Counter(filter(None, read_categories(column, table)))
+    counts = read_categories(column, table).count_values()
+    del counts[""]
     unit_by_cell = {}
     for cell in counts:
         match = _QUANTITY.fullmatch(cell)

@@ -12,13 +12,12 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from flobc.learning.data.column_encoding import map_cells
+from flobc.learning.data.cells import Cells
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.disclosure import FEWEST_PERSONS
 from flobc.learning.data.division import join_persons
 from flobc.learning.data.export_conventions import split_words
-from flobc.learning.data.repeated_ids import OWN_NAME, names_ids, names_persons, read_ids
-from flobc.learning.task_api.copies import number_equal
+from flobc.learning.data.repeated_ids import OWN_NAME, names_ids, names_persons, number_keys, read_ids
 from flobc.learning.task_api.task import Indices
 
 _BIRTH = re.compile(r"(date of )?birth( ?(date|day))?|born|dob")
@@ -45,7 +44,7 @@ def link_persons(
     """
     linking = []
     for name, keys in _list_keys(table, names) if labels.ndim == 1 else ():
-        links = number_equal(key or row for row, key in enumerate(keys))
+        links = number_keys(keys)
         if not _shares_labels(links, persons, labels):
             continue
         joined = join_persons(persons, links)
@@ -55,18 +54,18 @@ def link_persons(
     return persons, list(dict.fromkeys(linking))
 
 
-def _list_keys(table: Table, names: Sequence[str]) -> Iterator[tuple[str, list[str]]]:
+def _list_keys(table: Table, names: Sequence[str]) -> Iterator[tuple[str, Cells]]:
     """Yield each way to read a column as a person's key, with its name. A row without a key has an empty text."""
 
-    def read_numbers(name: str, part: slice) -> list[str]:
-        return map_cells(read_ids(table, name), lambda each: " ".join(_DIGITS.findall(each)[part]))
+    def read_numbers(name: str, part: slice) -> Cells:
+        return read_ids(table, name).translate(lambda each: " ".join(_DIGITS.findall(each)[part]))
 
     for name in names:
         if OWN_NAME.fullmatch(split_words(name)):
             yield name, read_ids(table, name)
         elif names_persons(name):
             # Plain numbers have one spelling, and ``recognise_id`` knows whether each file only counts its rows.
-            if not "".join(read_ids(table, name)).isdecimal():
+            if not "".join(read_ids(table, name).values).isdecimal():
                 yield name, read_numbers(name, slice(None))  # P-17 is P17
         elif names_ids(name) and not any(map(names_persons, names)):
             yield name, read_numbers(name, slice(-1))  # the visit P17-V2 belongs to P17

@@ -16,7 +16,7 @@ from flobc.learning.data.division import (
     Names,
     select,
 )
-from flobc.learning.data.task_uri import TaskUri, is_pretrained, resolve
+from flobc.learning.data.task_uri import TaskUri, is_pretrained, parse_criterion, resolve
 from flobc.learning.task_api.task import Examples, Indices, Splits
 
 ARRAYS = "flobc-arrays-1"
@@ -65,6 +65,12 @@ class DataOptions:
     is_draft: bool = False
     is_exact: bool = False
     division: Division = field(default_factory=Division)
+
+    def list_columns(self) -> list[str]:
+        """Return the names of the columns that a table needs for these options."""
+        compared = [parse_criterion(criterion)[0] for criterion in self.where]
+        names = [self.label, self.partition_by, self.group_by, self.split_by, self.time, self.text or "", *compared]
+        return [name for name in names if name]
 
 
 def build_data_options(task: TaskUri, directory: Path | None) -> DataOptions:

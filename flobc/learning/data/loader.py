@@ -17,7 +17,7 @@ import numpy as np
 from flobc.errors import DataError
 from flobc.learning.data.array_loading import load_arrays
 from flobc.learning.data.chat_loading import load_chats
-from flobc.learning.data.data_files import TABLES, list_chat_files, list_files, read_tables
+from flobc.learning.data.data_files import TABLES, list_chat_files, list_files
 from flobc.learning.data.division import (
     Division,
 )
@@ -25,9 +25,12 @@ from flobc.learning.data.loaded_data import ARRAYS, DataOptions, LoadedData
 from flobc.learning.data.parquet_and_arrow import (
     build_table,
     is_arrow,
+    read_any_table,
     read_arrow,
 )
 from flobc.learning.data.picture_loading import list_pictures, load_pictures
+from flobc.learning.data.schema_files import find_schema
+from flobc.learning.data.table_files import apply_schema
 from flobc.learning.data.table_loading import load_table, load_table_files
 from flobc.learning.data.task_uri import CHAT_FILE
 
@@ -58,17 +61,19 @@ def load_own(path: Path, data_options: DataOptions) -> LoadedData:
 
     if is_arrow(path):
         table, given_parts = build_table(path.name, read_arrow(path))
+        schema = find_schema(path.name, data_options)
+        table = apply_schema(table, schema, data_options.list_columns())
         return load_table(table, data_options, given_parts=given_parts)
 
     files = list_files(path)
     suffixes = sorted({file.suffix.lower() for file in files})
+    if set(suffixes) <= set(TABLES):
+        return load_table_files(path, files, data_options)
     if len(suffixes) > 1:
         raise DataError(f"{path} holds both {' and '.join(suffixes)} files; keep one kind.")
     if suffixes[0] == ".npz":
         _require_array_options(path, data_options)
         return load_arrays(path.name, files, data_options)
-    if suffixes[0] in TABLES:
-        return load_table_files(path, files, data_options)
     raise DataError(
         f"Cannot read {path}: expected {', '.join(TABLES)}, .npz, {CHAT_FILE} or a folder. Save a table as .csv, "
         "or write a task for other data."
@@ -141,7 +146,7 @@ def count_examples(path: Path) -> int:
     if pictures is not None:
         return len(pictures)
     if is_arrow(path) or all(file.suffix.lower() in TABLES for file in list_files(path)):
-        return len(read_tables(path))
+        return sum(len(read_any_table(file)) for file in ([path] if is_arrow(path) else list_files(path)))
 
     splits = load_own(path, DataOptions(is_exact=True, division=Division(divides_rows=True))).splits
     return len(splits.train) + len(splits.validation) + len(splits.test)

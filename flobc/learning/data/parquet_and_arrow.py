@@ -18,6 +18,8 @@ import numpy.typing as npt
 from flobc.errors import DataError
 from flobc.learning.data.csv_tables import Table, join_tables, read_table
 from flobc.learning.data.image_folder import PARTS, ImageFile
+from flobc.learning.data.summary_rows import drop_summaries
+from flobc.learning.data.workbooks import WORKBOOKS, read_workbook
 
 _STATE = "state.json"
 _PARTS = "dataset_dict.json"
@@ -41,12 +43,14 @@ def is_arrow(path: Path) -> bool:
 
 
 def read_any_table(path: Path) -> Table:
-    """Read a table from a text file, a Parquet file, or a folder of Hugging Face's datasets.
+    """Read a table from a text file, a workbook, a Parquet file, or a folder of Hugging Face's datasets.
 
     Raises:
         DataError: The data is missing or damaged.
     """
-    return build_table(path.name, read_arrow(path))[0] if is_arrow(path) else read_table(path)
+    if is_arrow(path):
+        return build_table(path.name, read_arrow(path))[0]
+    return drop_summaries(read_workbook(path) if path.suffix.lower() in WORKBOOKS else read_table(path))
 
 
 def read_arrow(path: Path) -> list[ArrowTable]:

@@ -5,7 +5,6 @@ better than they will be for new persons. "Person" stands for whatever has sever
 """
 
 import re
-from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Any
 
@@ -13,18 +12,16 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError
+from flobc.learning.data.cells import Cells
 from flobc.learning.data.column_encoding import (
     FEW_GAPS,
     FREE_TEXT,
     GROUPING,
     Column,
-    map_cells,
     normalise,
-    parse_numbers,
 )
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.export_conventions import MISSING, split_words
-from flobc.learning.task_api.copies import number_equal
 from flobc.learning.task_api.task import Indices
 
 _PERSON = "patient|subject|participant|person|user|customer|client|member|speaker|student|employee|donor"
@@ -58,31 +55,41 @@ def number_persons(table: Table, column: str) -> Indices:
         DataError: A cell is missing.
     """
     cells = table.columns[column]
-    for row, cell in enumerate(cells):
-        if cell.lower() in MISSING:
-            raise DataError(
-                f"{table.locate(row)} has no value in column {column!r}, which --group-by needs; fill it in, or remove "
-                "the line."
-            )
+    is_missing = cells.map(lambda cell: cell.lower() in MISSING, bool)
+    if is_missing.any():
+        raise DataError(
+            f"{table.locate(int(is_missing.argmax()))} has no value in column {column!r}, which --group-by needs; fill "
+            "it in, or remove the line."
+        )
 
     # pandas writes 7.0 for 7 if any cell of a column was missing
-    persons: Indices = np.unique([cell.removesuffix(".0") for cell in cells], return_inverse=True)[1]
-    return persons
+    return cells.translate(lambda cell: cell.removesuffix(".0")).rank()
 
 
-def read_ids(table: Table, column: str) -> list[str]:
+def read_ids(table: Table, column: str) -> Cells:
     """Return each row's id in one spelling, so that ``007``, ``7`` and ``7.0`` are equal. A missing one is empty."""
+    return table.columns[column].translate(_read_id)
 
-    def read(cell: str) -> str:
-        plain = normalise(cell).casefold().removesuffix(".0")
-        return plain.lstrip("0") or "0" if plain.isdecimal() else plain
 
-    return map_cells(table.columns[column], read)
+def _read_id(cell: str) -> str:
+    plain = normalise(cell).casefold().removesuffix(".0")
+    return plain.lstrip("0") or "0" if plain.isdecimal() else plain
 
 
 def number_ids(table: Table, column: str) -> Indices:
     """Like :func:`number_persons`, for a column that was recognised. A row without an id counts as one person."""
-    return number_equal(each or row for row, each in enumerate(read_ids(table, column)))
+    return number_keys(read_ids(table, column))
+
+
+def number_keys(keys: Cells) -> Indices:
+    """Return a number for each key, in the order of first occurrence. Each empty key gets one of its own."""
+    return renumber(np.where(keys.mark(""), -1 - np.arange(len(keys)), keys.codes))
+
+
+def renumber(numbers: npt.NDArray[Any]) -> Indices:
+    """Return numbers from 0 in the order of first occurrence, which only equal ``numbers`` share."""
+    _, first_rows, places = np.unique(numbers, return_index=True, return_inverse=True)
+    return np.argsort(np.argsort(first_rows))[places]
 
 
 def find_representatives(persons: Indices, labels: npt.NDArray[Any]) -> Indices:
@@ -154,7 +161,7 @@ def recognise_id(
             if num_values := _count_persons(table, name, labels):
                 named[name] = num_values
         elif not only_persons and (_is_repeated_id(table, name, labels) or _has_repeated_names(table, column)):
-            ids = set(read_ids(table, name))
+            ids = read_ids(table, name).values
             repeating[name] = ("" not in ids, len(ids))
 
     if named:
@@ -175,16 +182,23 @@ def names_ids(name: str) -> bool:
 def _count_persons(table: Table, name: str, labels: npt.NDArray[Any]) -> int:
     """Return the number of ids in a column whose name means persons, or 0 if it holds something else."""
     ids = read_ids(table, name)
-    values = sorted(set(ids) - {""})
-    if len(values) < _FEWEST_PERSONS or ids.count("") > _MAX_GAPS * len(ids):
+    is_gap = ids.mark("")
+    num_values = len(ids.values) - int(is_gap.any())
+    if num_values < _FEWEST_PERSONS or is_gap.sum() > _MAX_GAPS * len(ids):
         return 0
 
     # Each party may number its rows from 1. Then only the labels can show that equal numbers are one person.
-    numbers = parse_numbers(values)
-    is_counter = numbers.min() <= 1 and numbers.max() <= len(values) and len(set(table.files)) > 1
-    if is_counter and len(set(zip(table.files, ids, strict=True))) == len(ids):
-        return len(values) if _decides_label(ids, values, numbers, labels) else 0
-    return len(values)
+    if len(table.files.values) > 1 and _count_by_file(table, ids.codes) == len(ids):
+        numbers = ids.numbers[~is_gap]
+        if numbers.min() <= 1 and numbers.max() <= num_values:
+            return num_values if _decides_label(ids, labels) else 0
+    return num_values
+
+
+def _count_by_file(table: Table, codes: Indices, rows: npt.NDArray[np.bool_] | slice = slice(None)) -> int:
+    """Return how many different pairs of a file and a code these rows have."""
+    pairs = np.sort((codes * len(table.files.values) + table.files.codes)[rows])
+    return int(np.count_nonzero(np.diff(pairs, prepend=-1)))
 
 
 def _has_repeated_names(table: Table, column: Column) -> bool:
@@ -194,12 +208,12 @@ def _has_repeated_names(table: Table, column: Column) -> bool:
     if column.why != FREE_TEXT and not names_ids(column.name):
         return False
 
-    counts = Counter(read_ids(table, column.name))
+    counts = read_ids(table, column.name).count_values()
     if "" in counts or len(counts) < _FEWEST_UNNAMED:
         return False
-    are_numbers = not np.isnan(parse_numbers(list(counts), table.decimal)).any()  # such as the number of a visit
-    is_repeated = len(counts) <= (1 - _REPEATED) * counts.total()
-    return is_repeated and not are_numbers and max(counts.values()) <= _MAX_SHARE * len(table)
+    if len(counts) > (1 - _REPEATED) * counts.total() or max(counts.values()) > _MAX_SHARE * len(table):
+        return False
+    return bool(len(table.columns[column.name].words))  # and not the number of a visit, for example
 
 
 def find_person_column(table: Table, columns: Sequence[Column], labels: npt.NDArray[Any]) -> str:
@@ -214,21 +228,30 @@ def find_person_column(table: Table, columns: Sequence[Column], labels: npt.NDAr
         columns: The candidates, with the reasons why they are unused.
         labels: Class numbers or targets, of shape (N,). A column that decides the class may be an id.
     """
-    value_counts = {column: len(set(table.columns[column.name])) for column in columns if column.name in table.columns}
+    present = [column for column in columns if column.name in table.columns]
+
+    def count_values(column: Column) -> int:
+        return len(table.columns[column.name].values)
+
     named_columns = [
-        column for column, size in value_counts.items() if column.why in GROUPING or _names_persons(column.name, size)
+        column
+        for column in present
+        if column.why in GROUPING or (names_persons(column.name) and _names_persons(column.name, count_values(column)))
     ]
     if named_columns:
-        return min(named_columns, key=value_counts.__getitem__).name
+        return min(named_columns, key=count_values).name
 
-    repeating_columns = [column for column, size in value_counts.items() if _FEWEST_IDS <= size < len(table)]
-    likely_columns = [column for column in repeating_columns if _may_identify(table, column, labels)]
-    return max(likely_columns, key=value_counts.__getitem__).name if likely_columns else ""
+    likely_columns = [
+        column
+        for column in present
+        if _may_identify(table, column, labels) and _FEWEST_IDS <= count_values(column) < len(table)
+    ]
+    return max(likely_columns, key=count_values).name if likely_columns else ""
 
 
 def _may_identify(table: Table, column: Column, labels: npt.NDArray[Any]) -> bool:
     """Return whether a column is nearly always filled in, and looks like ids or names."""
-    gaps = sum(not normalise(cell) for cell in table.columns[column.name])
+    gaps = table.columns[column.name].words.map(lambda cell: not normalise(cell), bool).sum()
     if gaps > FEW_GAPS * len(table):
         return False
 
@@ -255,40 +278,33 @@ def _is_repeated_id(table: Table, name: str, labels: npt.NDArray[Any]) -> bool:
         min_values = _FEWEST_UNNAMED
 
     cells = table.columns[name]
-    values = sorted(set(cells))
-    if len(values) < min_values or sum(map_cells(cells, lambda cell: not normalise(cell))) > _MAX_GAPS * len(cells):
+    if not is_named and not _may_decide(cells, labels):
+        return False
+    is_gap = cells.map(lambda cell: not normalise(cell), bool)
+    if len(cells.values) < min_values or is_gap.sum() > _MAX_GAPS * len(cells):
         return False
 
     # Counted per file, because each party may number its rows from 1.
-    filled = [(file, cell) for file, cell in zip(table.files, cells, strict=True) if normalise(cell)]
-    if len(set(filled)) > (1 - _REPEATED) * len(filled):
+    if _count_by_file(table, cells.codes, ~is_gap) > (1 - _REPEATED) * np.count_nonzero(~is_gap):
         return False
-    return is_named or _decides_label(cells, values, parse_numbers(values, table.decimal), labels)
+    return is_named or _decides_label(cells, labels)
 
 
-def _decides_label(
-    cells: Sequence[str], values: Sequence[str], numbers: npt.NDArray[np.float64], labels: npt.NDArray[Any]
-) -> bool:
-    """Return whether a column decides the label as an id would: each value has one label, unrelated to its order.
-
-    Args:
-        cells: The column's cell in each row.
-        values: Its distinct cells, sorted.
-        numbers: The number in each of ``values``, or NaN.
-        labels: The class number or target of each row.
-    """
+def _may_decide(cells: Cells, labels: npt.NDArray[Any]) -> bool:
     # A numeric target may simply be computed from this column, so only classes are evidence. And ids are not fractions.
-    if labels.dtype.kind != "i" or (numbers % 1 > 0).any():
-        return False
+    return labels.dtype.kind == "i" and not (cells.numbers > np.floor(cells.numbers)).any()
 
-    label_of: dict[str, int] = {}
-    for cell, label in zip(cells, labels.tolist(), strict=True):
-        if label_of.setdefault(cell, label) != label:
-            return False
+
+def _decides_label(cells: Cells, labels: npt.NDArray[Any]) -> bool:
+    """Return whether a column decides the label as an id would: each value has one label, unrelated to its order."""
+    first_rows = np.full(len(cells.values), len(cells))
+    np.minimum.at(first_rows, cells.codes, np.arange(len(cells)))
+    if not _may_decide(cells, labels) or (labels[first_rows][cells.codes] != labels).any():
+        return False
 
     # Estimate how many repeated rows would have another label by chance, and how often it changes between neighbours.
     majority_share = np.bincount(labels).max() / len(labels)
-    surprising_rows = (len(cells) - len(values)) * (1 - majority_share)
-    ordered_labels = np.array([label_of[value] for value in values])[np.argsort(numbers, kind="stable")]
-    jump_share = np.count_nonzero(np.diff(ordered_labels)) / len(values)
+    surprising_rows = (len(cells) - len(first_rows)) * (1 - majority_share)
+    ordered_rows = first_rows[np.lexsort((cells.rank()[first_rows], cells.numbers[first_rows]))]
+    jump_share = np.count_nonzero(np.diff(labels[ordered_rows])) / len(first_rows)
     return bool(surprising_rows >= _SURPRISE and jump_share >= _JUMPS)

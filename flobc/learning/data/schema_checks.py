@@ -6,7 +6,7 @@ warning, because parties may really differ.
 """
 
 import re
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from math import inf, sqrt
@@ -16,15 +16,16 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError
+from flobc.learning.data.cells import Cells
 from flobc.learning.data.column_encoding import (
     MAX_VALUES,
     Column,
-    Numbers,
     read_categories,
     read_numbers,
     suspect_codes,
 )
 from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.number_forms import Numbers
 from flobc.learning.data.table_encoding import Label, TableEncoding
 from flobc.learning.data.task_uri import parse_criterion
 from flobc.learning.task_api.task import Indices
@@ -131,7 +132,7 @@ def compare_files(table: Table, encoding: TableEncoding, labels: npt.NDArray[Any
         return shorten(warnings)
 
     if label.classes:
-        classes = [label.classes[number] for number in labels.tolist()]
+        classes = Cells.from_texts(label.classes).select(labels)
         warnings += compare_values(label.name, _count_by_file(classes, rows_by_file), is_label=True)
     for column in _list_columns(table, encoding):
         if column.kind == "category":
@@ -163,7 +164,7 @@ def compare_with_schema(table: Table, encoding: TableEncoding, name: str) -> lis
         cells = read_categories(column, table)
         max_share = _UNKNOWN_SHARE if len(column.values) < MAX_VALUES else _NEARLY_ALL
         for file, rows in files.items():
-            counts = Counter(cells[row] for row in rows)
+            counts = cells.select(rows).count_values()
             unknown_values = [value for value, _ in counts.most_common() if value not in column.values]
             if sum(counts[value] for value in unknown_values) >= max_share * len(rows) or _is_respelt(
                 unknown_values, column.values
@@ -213,11 +214,9 @@ def describe_suspected_codes(table: Table, encoding: TableEncoding, where: Seque
     return shorten([describe_suspected_code(table, each) for each in find_suspected_codes(table, encoding, where)])
 
 
-def _list_files(table: Table) -> dict[str, list[int]]:
+def _list_files(table: Table) -> dict[str, Indices]:
     """Return the rows of each file, the largest file first."""
-    files = defaultdict(list)
-    for row, file in enumerate(table.files):
-        files[file].append(row)
+    files = {file: np.flatnonzero(table.files.codes == code) for code, file in enumerate(table.files.values)}
     return dict(sorted(files.items(), key=lambda item: -len(item[1])))
 
 
@@ -250,8 +249,8 @@ def _list_similar_classes(label: Label, labels: npt.NDArray[Any]) -> Iterator[tu
             yield first, number
 
 
-def _count_by_file(cells: Sequence[str], files: Mapping[str, list[int]]) -> dict[str, Counter[str]]:
-    return {file: Counter(cells[row] for row in rows) for file, rows in files.items()}
+def _count_by_file(cells: Cells, files: Mapping[str, Indices]) -> dict[str, Counter[str]]:
+    return {file: cells.select(rows).count_values() for file, rows in files.items()}
 
 
 def compare_values(name: str, files: Mapping[str, Counter[str]], *, is_label: bool = False) -> list[str]:
@@ -296,7 +295,7 @@ def compare_values(name: str, files: Mapping[str, Counter[str]], *, is_label: bo
     return list(warnings.values())[1:] if is_label or len(files) == 2 else []
 
 
-def _measure(numbers: Numbers, files: Mapping[str, list[int]]) -> list[Spread]:
+def _measure(numbers: Numbers, files: Mapping[str, Indices]) -> list[Spread]:
     return [_measure_file(file, numbers[rows]) for file, rows in files.items()]
 
 

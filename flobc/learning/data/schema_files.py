@@ -4,7 +4,6 @@ import json
 from pathlib import Path
 
 from flobc.errors import DataError
-from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.loaded_data import ARRAYS, DataOptions
 from flobc.learning.data.table_encoding import (
     TableEncoding,
@@ -12,12 +11,12 @@ from flobc.learning.data.table_encoding import (
 )
 
 
-def find_schema(table: Table, data_options: DataOptions) -> TableEncoding | None:
-    """Return the encoding that a schema or an existing model prescribes, or None."""
+def find_schema(name: str, data_options: DataOptions) -> TableEncoding | None:
+    """Return the encoding that a schema or an existing model prescribes for the table ``name``, or None."""
     schema = None if data_options.schema is None else read_schema(data_options.schema, is_draft=data_options.is_draft)
     if data_options.encoding is not None:
         if data_options.encoding.get("format") == ARRAYS:
-            raise DataError(f"{table.name} is a table, but the model was trained on images or arrays; give it those.")
+            raise DataError(f"{name} is a table, but the model was trained on images or arrays; give it those.")
         model_schema = read_encoding(data_options.encoding, "The model")
         if schema not in (None, model_schema):
             raise DataError(f"The model was trained with another schema than {data_options.schema}; use its schema.")
@@ -54,7 +53,7 @@ def read_schema(path: Path, *, is_draft: bool = False) -> TableEncoding:
         DataError: The file is not a schema, or a column whose kind was edited has not been fitted again.
     """
     try:
-        schema = read_encoding(json.loads(path.read_text(encoding="utf-8")), str(path))
+        schema = read_encoding(json.loads(path.read_bytes()), str(path))
     except (OSError, ValueError) as error:
         raise DataError(f"Cannot read the schema {path} ({error}); write one with flobc data describe.") from error
     if is_draft:

@@ -80,7 +80,7 @@ def select_cohort(
 
     all_groups = find_groups(whole, options.partition_by)
     if all_groups is None and by_file:
-        all_groups = np.array(whole.files)
+        all_groups = np.array(whole.files.values)[whole.files.codes]
     excluded_columns = list_excluded(table, outcome_schema.label.name, options, given_schema)
 
     # Only the labels are needed to divide the rows. The other columns are encoded later, from training rows alone.
@@ -139,4 +139,4 @@ def find_groups(table: Table, column: str) -> Names | None:
         raise DataError(
             f"{table.name} has no column {column!r} to divide it by; choose one of {', '.join(table.columns)}."
         )
-    return np.array([cell or "(missing)" for cell in table.columns[column]])
+    return np.array([cell or "(missing)" for cell in table.columns[column].values])[table.columns[column].codes]

@@ -8,10 +8,10 @@ import numpy.typing as npt
 
 from flobc.learning.data.column_encoding import (
     Column,
-    parse_numbers,
 )
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.loaded_data import show_first
+from flobc.learning.data.number_forms import parse_numbers
 from flobc.learning.data.table_encoding import (
     TableEncoding,
 )

@@ -8,10 +8,11 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError
-from flobc.learning.data.column_encoding import map_cells
+from flobc.learning.data.cells import Cells, FileCells
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.division import (
     HELD_BACK_SHARE,
+    UNDECIDED,
     VALIDATION,
     KnownParts,
     Names,
@@ -26,10 +27,11 @@ from flobc.learning.data.division import (
     number_parts,
     require_no_copied_file,
 )
+from flobc.learning.data.number_forms import LARGEST
 from flobc.learning.data.partitioning import list_members
-from flobc.learning.data.repeated_ids import number_ids, number_persons, read_ids, require_one_part
+from flobc.learning.data.repeated_ids import number_ids, number_persons, read_ids, renumber, require_one_part
 from flobc.learning.data.time_order import divide_by_time
-from flobc.learning.task_api.copies import FEWEST_DIFFERENT, number_copies, number_equal
+from flobc.learning.task_api.copies import FEWEST_DIFFERENT, keep_copies
 from flobc.learning.task_api.task import Indices
 
 _FEWEST_WORDS = 3
@@ -61,9 +63,11 @@ class TablePersons:
 
     def find_unidentified(self) -> npt.NDArray[np.bool_]:
         """Return which rows could be anyone's, because ids repeat, and neither they nor their copies have one."""
-        ids = np.array(self.list_id_keys())
-        has_id = ids != ""
-        if len(np.unique(ids[has_id])) == has_id.sum():
+        if not self.column:
+            return np.zeros(len(self.table), bool)
+        ids = read_ids(self.table, self.column)
+        has_id = ~ids.mark("")
+        if has_id.all() or len(ids.values) - 1 == has_id.sum():
             return np.zeros(len(ids), bool)
         return ~np.isin(self.numbers, self.numbers[has_id])
 
@@ -90,23 +94,46 @@ def find_persons(table: Table, column: str, contents: Sequence[str], *, is_named
         numbers = number_persons(table, column) if is_named else number_ids(table, column)
 
     copies = _number_copies(table, contents)
-    return TablePersons(table, column, join_persons(numbers, copies), len(table) - len(np.unique(copies)))
+    return TablePersons(table, column, join_persons(numbers, copies), len(table) - int(copies.max()) - 1)
 
 
 def _number_copies(table: Table, contents: Sequence[str]) -> Indices:
-    plain = _read_plain(table, contents)
-    is_text = len(plain) == 2 and np.mean([len(cell.split()) for cell in plain[0]]) >= _FEWEST_WORDS
-    return number_copies(zip(*plain, strict=True), None if is_text else plain)
+    columns = [table.columns[name] for name in contents]
+    is_text = len(columns) == 2 and columns[0].map(lambda cell: len(cell.split()), int).mean() >= _FEWEST_WORDS
+    sizes = (np.unique(_identify(cells), return_counts=True)[1] for cells in columns)
+    return keep_copies(_number_equal_rows(columns), None if is_text else sizes)
 
 
-def _read_plain(table: Table, names: Sequence[str]) -> list[list[str]]:
-    """Return columns in one spelling, because another program may write ``7.0`` for ``7``, or other capitals."""
+def _number_equal_rows(columns: Sequence[Cells]) -> Indices:
+    """Return a number for each row, in the order of first occurrence. Rows with equal cells get the same one."""
+    numbers = np.zeros(len(columns[0]), np.int64)
+    rows = np.arange(len(numbers))  # those that are equal to another one so far; a few columns leave hardly any
+    for cells in columns:
+        places = np.unique(_identify(cells)[rows], return_inverse=True)[1]
+        _, groups, sizes = np.unique(numbers[rows] * len(rows) + places, return_inverse=True, return_counts=True)
+        numbers[rows] = np.where(sizes[groups] > 1, groups, -1 - rows)
+        rows = rows[sizes[groups] > 1]
+        if not len(rows):
+            break
+    return renumber(numbers)
+
+
+def _identify(cells: Cells) -> npt.NDArray[np.float64]:
+    """Return a number for each cell that equal ones share, also as ``7.0`` and ``7,00`` or in other capitals."""
+    numbers = cells.numbers.copy()
+    numbers[np.isnan(numbers)] = 2 * LARGEST * (1.0 + cells.words.translate(str.casefold).codes)
+    return numbers
+
+
+def _read_plain(file: FileCells) -> npt.NDArray[Any]:
+    """Return the cells of a file in the spelling from which stored keys of rows were computed."""
+    decimal = file.form.usual
 
     def fold(cell: str) -> str:
-        plain = cell.rstrip("0").removesuffix(table.decimal) if table.decimal in cell else cell
+        plain = cell.rstrip("0").removesuffix(decimal) if decimal in cell else cell
         return "0" if plain == "-0" else plain.casefold()
 
-    return [map_cells(table.columns[name], fold) for name in names]
+    return Cells([FileCells(file.texts)]).map(fold)  # a new object, which does not keep the distinct texts
 
 
 def require_distinct_sites(table: Table, contents: Sequence[str]) -> None:
@@ -118,12 +145,13 @@ def require_distinct_sites(table: Table, contents: Sequence[str]) -> None:
     copies = _number_copies(table, contents)
 
     # Rows with few different values repeat by chance, but never a whole file of them in the same order.
-    rows = number_equal(zip(*(table.columns[name] for name in contents), strict=True))
+    rows = _number_equal_rows([table.columns[name] for name in contents])
     first_rows: dict[bytes, Indices] = {}
-    for file_rows in list_members(number_equal(table.files)):
+    for file_rows in list_members(table.files.codes):
         if len(np.unique(rows[file_rows])) >= FEWEST_DIFFERENT:
             copies[file_rows] = copies[first_rows.setdefault(rows[file_rows].tobytes(), file_rows)]
-    require_no_copied_file(table.files, copies)
+    if np.bincount(copies).max() > 1:
+        require_no_copied_file(table.files, copies)
 
 
 def divide_table(
@@ -154,8 +182,9 @@ def divide_table(
     if persons.column and given is not None:
         require_one_part(table, persons.column, number_ids(table, persons.column), given)
 
-    id_keys = persons.list_id_keys()
-    kept_parts, may_be_edited = look_up(known, id_keys, _compute_row_keys(table, contents) if known else id_keys)
+    kept_parts, may_be_edited = np.full(len(table), UNDECIDED), np.zeros(len(table), bool)
+    if known:
+        kept_parts, may_be_edited = look_up(known, persons.list_id_keys(), _compute_row_keys(table, contents))
 
     if times is None:
         _require_enough(persons, given)
@@ -173,7 +202,8 @@ def divide_table(
 
 
 def _compute_row_keys(table: Table, contents: Sequence[str]) -> list[str]:
-    return compute_keys(map("\0".join, zip(*_read_plain(table, contents), strict=True)))
+    columns = [table.columns[name].gather(_read_plain).tolist() for name in contents]
+    return compute_keys(map("\0".join, zip(*columns, strict=True)))
 
 
 def _require_enough(persons: TablePersons, given: Names | None) -> None:

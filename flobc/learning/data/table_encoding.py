@@ -16,6 +16,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError
+from flobc.learning.data.cells import Cells
 from flobc.learning.data.column_encoding import (
     CODES,
     FREE_TEXT,
@@ -27,10 +28,8 @@ from flobc.learning.data.column_encoding import (
     find_text_column,
     fit,
     guess_codes,
-    map_cells,
     mark_declared_missing,
     normalise,
-    parse_numbers,
     read_numbers,
     recognise,
     refit,
@@ -38,6 +37,7 @@ from flobc.learning.data.column_encoding import (
 )
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.export_conventions import LIMIT, MISSING, NO_NUMBER, REVERSED_NAME, UNKNOWN, guess_event
+from flobc.learning.data.number_forms import parse_numbers
 from flobc.learning.data.task_uri import TEXT_MODEL
 from flobc.learning.task_api.task import Examples
 from flobc.text.did_you_mean import suggest
@@ -63,6 +63,9 @@ class Label:
         event: The class that is the event, if one is known. It is the last class.
         missing: The codes that mean a missing value.
         limits: Pairs of a text such as ``<10`` and the number that it counts as.
+        aliases: Other names that a file may have for the column.
+        codes: Pairs of a text that a file may have, and the class that it stands for.
+        decimal: The decimal sign of numbers such as ``1.250``, for files that do not show theirs.
     """
 
     name: str
@@ -72,11 +75,15 @@ class Label:
     event: str = ""
     missing: tuple[str, ...] = ()
     limits: tuple[tuple[str, float], ...] = ()
+    aliases: tuple[str, ...] = ()
+    codes: tuple[tuple[str, str], ...] = ()
+    decimal: str = ""
 
     @property
     def column(self) -> Column:
         """The label as a column, to read its cells with."""
         number = Column(self.name, "number", self.mean, self.scale, missing=self.missing, limits=self.limits)
+        number = replace(number, aliases=self.aliases, codes=self.codes, decimal=self.decimal)
         return replace(number, kind="category", format=CODES, values=self.classes) if self.classes else number
 
     def with_event(self, event: str) -> Label:
@@ -141,7 +148,7 @@ class TableEncoding:
         """
         _require_columns(table, self.inputs)
         if self.text is not None:
-            return np.array(table.columns[self.text], dtype=np.dtypes.StringDType())
+            return np.array(list(table.columns[self.text]), dtype=np.dtypes.StringDType())
         return np.column_stack([encode(column, table) for column in self.columns if column.width])
 
     def describe_changes(self, table: Table) -> list[str]:
@@ -213,17 +220,16 @@ def _encode_targets(label: Label, table: Table) -> npt.NDArray[np.float32]:
 
 def _encode_classes(label: Label, table: Table) -> npt.NDArray[np.int64]:
     cells = table.columns[label.name]
-    values = _name_classes(cells, table.decimal)
     indices = {value: index for index, value in enumerate(label.classes)}
-
-    for row, value in enumerate(values):
-        if value not in indices:
-            raise DataError(
-                f"{table.locate(row)} has the {label.name} {cells[row]!r}, but the model knows only "
-                f"{', '.join(label.classes[:10])}; correct it, or begin a chain whose schema has it as a class "
-                "or as missing."
-            )
-    return np.array([indices[value] for value in values], dtype=np.int64)
+    classes = _name_classes(cells).map(lambda value: indices.get(value, -1), np.int64)
+    if (classes < 0).any():
+        row = int(classes.argmin())
+        raise DataError(
+            f"{table.locate(row)} has the {label.name} {cells[row]!r}, but the model knows only "
+            f"{', '.join(label.classes[:10])}; correct it, or begin a chain whose schema has it as a class, under "
+            '"codes" or as missing.'
+        )
+    return classes
 
 
 def _require_columns(table: Table, names: Sequence[str]) -> None:
@@ -231,7 +237,7 @@ def _require_columns(table: Table, names: Sequence[str]) -> None:
         if name not in table.columns:
             raise DataError(
                 f"{table.name} has no column {name!r}{suggest(name, table.columns)} The model needs "
-                "the columns with which it was trained."
+                'the columns with which it was trained; a schema can list other names under "aliases".'
             )
 
 
@@ -261,6 +267,8 @@ def _validate_dictionary(label: Label, columns: Sequence[Column]) -> None:
             raise ValueError(f"the kind of {column.name!r} is {column.kind!r}, not one of {', '.join(get_args(Kind))}")
         if column.scale == 0 and column.kind in ("number", "date"):
             raise ValueError(f"the scale of {column.name!r} is 0")
+        if column.codes and column.kind not in ("category", "unused"):
+            raise ValueError(f'{column.name!r} has "codes", which only a category can have')
 
     if label.event and label.event not in label.classes:
         raise ValueError(f"the event {label.event!r} is not among the classes of {label.name!r}")
@@ -272,7 +280,8 @@ def _validate_dictionary(label: Label, columns: Sequence[Column]) -> None:
     if time_columns and (len(time_columns) > 1 or not label.event or any(column.kind == "text" for column in columns)):
         raise ValueError('survival needs one column of the kind time, none of the kind text, and the label\'s "event"')
 
-    name, count = Counter(each.name for each in (label.column, *columns)).most_common(1)[0]
+    names = Counter(name for each in (label.column, *columns) for name in {each.name, *each.aliases})
+    name, count = names.most_common(1)[0]
     if count > 1:  # a report would describe it in two ways, and one could give away what the other hides
         raise ValueError(f"{name!r} is listed twice")
     if label.event and not time_columns and len(label.classes) > 2:
@@ -289,6 +298,8 @@ def _pack(item: Label | Column) -> dict[str, Any]:
 
     if item.limits:
         packed["limits"] = dict(item.limits)
+    if item.codes:
+        packed["codes"] = dict(item.codes)
     return packed
 
 
@@ -315,7 +326,11 @@ def _unpack_entry(name: str, key: str, value: Any) -> Any:
         require(bool(np.isnan(numbers).all()), "texts such as <10, and no plain numbers")
         return tuple(sorted(value.items()))
 
-    if key in ("classes", "values", "missing"):
+    if key == "codes":
+        require(isinstance(value, dict), 'like {"w": "female"}')
+        return tuple(sorted(zip(value, _unpack_entry(name, key="values", value=list(value.values())), strict=True)))
+
+    if key in ("classes", "values", "missing", "aliases"):
         require(isinstance(value, list), "a list")
         texts = tuple(map(_name_code, value))
         require(all(isinstance(text, str) for text in texts), "texts or numbers")
@@ -325,6 +340,8 @@ def _unpack_entry(name: str, key: str, value: Any) -> Any:
         value = _name_code(value)
     if key in ("mean", "scale"):
         require(_is_number(value), "a number")
+    elif key == "decimal":
+        require(value in (".", ","), '"." or ","')
     elif key == "gaps":
         require(value in (True, False), "true or false")
     else:
@@ -376,13 +393,14 @@ def _mark_unlabelled(table: Table, label: Label) -> npt.NDArray[np.bool_]:
     """Return for each row whether its label is missing: a declared missing code, or a usual word for no value."""
     cells = table.columns[label.name]
     is_declared = mark_declared_missing(label.column, table)
-    is_text = np.isnan(parse_numbers(cells, table.decimal))
-    texts = {cells[row] for row in np.flatnonzero(is_text & ~is_declared).tolist()}
+    is_text = np.isnan(cells.numbers)
+    texts = cells.select(np.flatnonzero(is_text & ~is_declared)).values
 
     is_number = not is_text.all() and all(text.lower() in NO_NUMBER or LIMIT.match(text) for text in texts)
     missing_words = NO_NUMBER if is_number or label.limits else UNKNOWN  # "none" can be a class, but not a number
     absent_texts = {text for text in texts if text.lower() in (MISSING if text in label.classes else missing_words)}
-    return np.where(is_declared, True, [cell in absent_texts for cell in cells])
+    is_text[is_text] = cells.words.map(absent_texts.__contains__, bool)
+    return is_declared | is_text
 
 
 def guess_label(table: Table, name: str, *, is_partial: bool = False) -> Label:
@@ -396,7 +414,7 @@ def guess_label(table: Table, name: str, *, is_partial: bool = False) -> Label:
     table, _ = drop_unlabelled(table, Label(name))
     cells = table.columns[name]
     plain_column = Column(name, "number")
-    if _find_texts_among_numbers(cells, parse_numbers(cells, table.decimal)):
+    if _find_texts_among_numbers(cells):
         column = guess_codes(plain_column, table)
     else:
         column = replace(plain_column, missing=tuple(suspect_codes(plain_column, table)))
@@ -445,8 +463,11 @@ def recognise_label(table: Table, name: str, *, is_partial: bool = False) -> Lab
         DataError: Nothing can be learnt from the column, or a few of its cells keep it from being a number.
     """
     cells = table.columns[name]
-    numbers = parse_numbers(cells, table.decimal)
-    class_counts = Counter(_name_classes(cells, table.decimal))
+    numbers = cells.numbers
+    if not np.isnan(numbers).any() and len(np.unique(numbers)) > _MAX_NUMBERED_CLASSES:
+        return Label(name)
+
+    class_counts = _name_classes(cells).count_values()
     if len(class_counts) < 2 and not is_partial:
         raise DataError(f"Every {name} in {table.name} is {cells[0]!r}, so there is nothing to learn; choose another.")
 
@@ -455,7 +476,7 @@ def recognise_label(table: Table, name: str, *, is_partial: bool = False) -> Lab
         is_whole = bool(np.all(numbers == np.floor(numbers)))
         return Label(name, tuple(sorted(class_counts, key=float))) if is_few and is_whole else Label(name)
 
-    text_rows = _find_texts_among_numbers(cells, numbers)
+    text_rows = _find_texts_among_numbers(cells)
     if 0 < len(text_rows) <= _MAX_STRAY_SHARE * len(cells):
         raise DataError(
             f"{table.locate(text_rows[0])} has the {name} {cells[text_rows[0]]!r}, where nearly all other values are "
@@ -473,7 +494,7 @@ def recognise_label(table: Table, name: str, *, is_partial: bool = False) -> Lab
 def describe_numbers_as_classes(table: Table, label: Label) -> list[str]:
     """Return a question if the label has classes only because of the texts among its numbers."""
     cells = table.columns[label.name]
-    texts = _find_texts_among_numbers(cells, parse_numbers(cells, table.decimal))
+    texts = _find_texts_among_numbers(cells)
     if not label.classes or not texts:
         return []
 
@@ -484,21 +505,22 @@ def describe_numbers_as_classes(table: Table, label: Label) -> list[str]:
     ]
 
 
-def _find_texts_among_numbers(cells: Sequence[str], numbers: npt.NDArray[np.float64]) -> list[int]:
+def _find_texts_among_numbers(cells: Cells) -> list[int]:
     """Return the rows with a text, if the other cells are too many different numbers for classes, or not whole."""
+    numbers = cells.numbers
     values = np.unique(numbers[~np.isnan(numbers)])
     most_classes = _PER_CLASS if (values % 1).any() else _MAX_NUMBERED_CLASSES
     if len(values) <= most_classes:
         return []
-    return [row for row in np.flatnonzero(np.isnan(numbers)).tolist() if cells[row].lower() not in NO_NUMBER]
+    return list(np.flatnonzero(np.isnan(numbers))[cells.words.map(lambda cell: cell.lower() not in NO_NUMBER, bool)])
 
 
-def _name_classes(cells: Sequence[str], decimal: str) -> list[str]:
+def _name_classes(cells: Cells) -> Cells:
     """Return the class of each cell, so that ``1`` and ``1.0`` are the same."""
-    numbers = parse_numbers(cells, decimal)
-    if np.isnan(numbers).any():
-        return map_cells(cells, normalise)
-    return [f"{number:.15g}" for number in numbers.tolist()]
+    if len(cells.words):
+        return cells.translate(normalise)
+    numbers, places = np.unique(cells.numbers, return_inverse=True)
+    return Cells.from_texts([f"{number:.15g}" for number in numbers.tolist()]).select(places)
 
 
 def recognise_columns(table: Table, label: str, unused: Mapping[str, str]) -> tuple[Column, ...]:

@@ -1,6 +1,5 @@
 """Load a table: find its persons, divide them, and encode their rows by a schema that is given or guessed."""
 
-from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -9,6 +8,7 @@ from typing import NamedTuple
 import numpy as np
 
 from flobc.errors import DataError
+from flobc.learning.data.cells import Cells
 from flobc.learning.data.column_encoding import (
     GROUPED,
     HOURS,
@@ -17,11 +17,12 @@ from flobc.learning.data.column_encoding import (
     guess_codes,
     recognise_kind,
 )
-from flobc.learning.data.csv_tables import Table, join_tables
+from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.data_files import find_part
 from flobc.learning.data.disclosure import (
     FEWEST_PERSONS,
     Persons,
+    count_persons,
     describe_rare,
     is_protected_fit,
     list_rare_classes,
@@ -35,9 +36,6 @@ from flobc.learning.data.eligibility import guess_compared_columns, select_eligi
 from flobc.learning.data.guess_checks import list_questions, require_no_questions
 from flobc.learning.data.linked_ids import link_persons
 from flobc.learning.data.loaded_data import DataOptions, LoadedData, TableRows, build_splits
-from flobc.learning.data.parquet_and_arrow import (
-    read_any_table,
-)
 from flobc.learning.data.repeated_ids import (
     names_persons,
     recognise_id,
@@ -71,6 +69,7 @@ from flobc.learning.data.table_encoding import (
     recognise_columns,
     refit_encoding,
 )
+from flobc.learning.data.table_files import read_files
 from flobc.learning.data.time_order import describe_periods, describe_time_order, find_series_time, read_times
 from flobc.learning.task_api.task import Indices
 from flobc.text.did_you_mean import suggest
@@ -78,18 +77,15 @@ from flobc.text.did_you_mean import suggest
 
 def load_table_files(path: Path, files: Sequence[Path], data_options: DataOptions) -> LoadedData:
     """Load one table, or a folder of tables. These are sites, unless their names say which part each is."""
-    tables = [read_any_table(file) for file in files]
+    table = read_files(path.name, files, find_schema(path.name, data_options), data_options.list_columns())
     if path.is_file():
-        return load_table(tables[0], data_options)
+        return load_table(table, data_options)
 
-    table = join_tables(path.name, tables)
-    parts = [find_part(file) for file in files]
-    are_named_as_parts = "train" in parts and "" not in parts
+    parts = {name: find_part(Path(name)) for name in table.files.values}
+    are_named_as_parts = "train" in parts.values() and "" not in parts.values()
     if not are_named_as_parts:
         return load_table(table, data_options, by_file=True)
-
-    rows_per_file = [len(file_table) for file_table in tables]
-    return load_table(table, data_options, given_parts=np.repeat(parts, rows_per_file))
+    return load_table(table, data_options, given_parts=table.files.map(parts.get).astype(str))
 
 
 class _Division(NamedTuple):
@@ -115,7 +111,7 @@ def load_table(
         raise DataError(f"{whole.name} is a table, so it has no images; leave out --image-size.")
 
     # Which rows are usable depends on the label and the criteria. Without a schema, only their columns are guessed now.
-    given_schema = find_schema(whole, data_options)
+    given_schema = find_schema(whole.name, data_options)
     outcome_schema = given_schema or _guess_outcome(whole, data_options)
     cohort, excluded_columns = select_cohort(
         whole, data_options, outcome_schema, given_schema, by_file=by_file, given_parts=given_parts
@@ -141,7 +137,7 @@ def load_table(
         )
         options = replace(options, split_by=series_time)
     division = _divide_table(cohort, divided_persons, options, given_schema)
-    training = cohort.table.select(division.rows[0].tolist())
+    training = cohort.table.select(division.rows[0])
 
     if given_schema is None:
         exact_schema, schema_warnings = _guess_schema(cohort, division, training, outcome_schema, options, columns)
@@ -151,10 +147,11 @@ def load_table(
     if not options.is_exact and (given_schema is None or options.is_draft):
         schema = _protect_schema(exact_schema, given_schema, persons, training, division.rows[0])
 
-    known_parts = record_parts(persons, _list_contents(cohort.table, schema.columns, options), division.rows)
+    contents = _list_contents(cohort.table, schema.columns, options)
+    known_parts = {} if options.is_draft else record_parts(persons, contents, division.rows)  # a draft trains nothing
     if options.division.divides_rows:
         division = _omit_trained_persons(division, persons.numbers)
-    parts = [schema.encode_examples(cohort.table.select(rows.tolist())) for rows in division.rows]
+    parts = [schema.encode_examples(cohort.table.select(rows)) for rows in division.rows]
 
     notes = _list_table_notes(cohort, exact_schema, schema, division, options.where)
     site_warnings = _describe_emptied_groups(cohort.all_groups, cohort.groups, options.label)
@@ -165,7 +162,7 @@ def load_table(
         splits=build_splits(parts, division.rows, cohort.groups),
         encoding=schema.to_json(),
         notes=tuple(notes),
-        warnings=(*grouping_warnings, *division.warnings, *schema_warnings, *site_warnings),
+        warnings=(*whole.warnings, *grouping_warnings, *division.warnings, *schema_warnings, *site_warnings),
         training=training,
         rows=TableRows(
             whole=whole,
@@ -259,8 +256,10 @@ def _rename_small_groups(cohort: Cohort, persons: Indices) -> Cohort:
     if cohort.groups is None or cohort.all_groups is None:
         return cohort
 
-    sizes = Counter(site for site, _ in set(zip(cohort.groups.tolist(), persons.tolist(), strict=True)))
+    sizes = count_persons(Cells.from_texts(cohort.groups.tolist()), persons)
     small_sites = sorted(site for site, size in sizes.items() if size < FEWEST_PERSONS)
+    if not small_sites:
+        return cohort
     names = {site: f"other-{number}" for number, site in enumerate(small_sites, 1)}
     all_groups = np.array([names.get(site, site) for site in cohort.all_groups.tolist()])
     return replace(cohort, all_groups=all_groups, groups=all_groups[cohort.included_rows])
@@ -287,6 +286,7 @@ def _list_table_notes(
     """Return sentences on how a table was read, encoded and divided, and on what the model does not get."""
     notes = [
         *describe_table(cohort.eligible_table, cohort.table, exact_schema, cohort.labels),
+        *cohort.whole.notes,
         *schema.describe_changes(cohort.table),
         *division.notes,
     ]

@@ -7,9 +7,6 @@ from flobc.learning.data.division import (
     select,
 )
 from flobc.learning.data.loaded_data import DataOptions
-from flobc.learning.data.parquet_and_arrow import (
-    read_any_table,
-)
 from flobc.learning.data.partitioning import ShardScheme, assign_indices
 from flobc.learning.data.party_files import (
     Manifest,
@@ -29,6 +26,7 @@ from flobc.learning.data.table_encoding import (
     guess_label,
     recognise_label,
 )
+from flobc.learning.data.table_files import read_files
 from flobc.learning.task_api.task import Indices
 
 
@@ -52,7 +50,7 @@ def split_table(
         UsageError: ``out`` exists and is not empty, or the table cannot be read or divided by ``scheme``.
     """
     require_new(out)
-    whole = read_any_table(source)
+    whole = read_files(source.name, [source], named=data_options.list_columns())
     label_name = data_options.label or "label"
 
     # Rows with a word such as "unknown" stay, because a schema may make it a class.

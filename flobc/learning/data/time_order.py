@@ -14,8 +14,10 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError
-from flobc.learning.data.column_encoding import Numbers, parse_dates, parse_numbers, read_numbers, recognise_kind
+from flobc.learning.data.column_encoding import read_numbers, recognise_kind
 from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.date_forms import looks_like_date, parse_dates
+from flobc.learning.data.number_forms import Numbers
 from flobc.learning.task_api.task import Indices
 from flobc.text.did_you_mean import suggest
 
@@ -63,13 +65,13 @@ def _parse_times(table: Table, name: str) -> Numbers:
     """Return a column's months, dates or numbers as values that grow with time; NaN for other cells."""
     cells = table.columns[name]
     for form, pattern in _MONTH_FORMATS.items():  # first, because 01.2020 is also a number
-        if all(re.fullmatch(pattern, cell) for cell in cells if cell):
-            return parse_dates(cells, form)
+        if all(re.fullmatch(pattern, cell) for part in (cells[:_FEWEST_ROWS], cells) for cell in part.values if cell):
+            return parse_dates(cells.values, form)[cells.codes]
 
     column = recognise_kind(table, name)
     if column.kind in ("date", "number"):
         return read_numbers(replace(column, missing=()), table)  # only the schema can confirm a missing code
-    return parse_numbers(cells, table.decimal)  # row numbers are not numeric inputs, but they have an order
+    return cells.numbers  # row numbers are not numeric inputs, but they have an order
 
 
 def divide_by_time(times: Numbers, share: float, given: npt.NDArray[np.str_] | None) -> list[Indices]:
@@ -193,7 +195,7 @@ def _orders_rows(table: Table, name: str, labels: npt.NDArray[Any]) -> bool:
     labels must drift with its dates.
     """
     words = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).lower()
-    is_date = "timestamp" in words or any(map(_DATE.match, table.columns[name][:_FEWEST_ROWS]))
+    is_date = "timestamp" in words or any(map(_is_date, table.columns[name][:_FEWEST_ROWS].values))
     if not (is_date or _TIME_NAME.search(words)) or re.search(r"birth|born|\bdob\b", words):
         return False
 
@@ -211,6 +213,10 @@ def _orders_rows(table: Table, name: str, labels: npt.NDArray[Any]) -> bool:
     # A number such as a year of construction may predict the label without being the time of the row.
     is_drifting = is_date and _correlate(by_time) > _STANDARD_ERRORS / len(rows) ** 0.5
     return bool(is_drifting or _is_sorted(times[~np.isnan(times)]))
+
+
+def _is_date(cell: str) -> bool:
+    return _DATE.match(cell) is not None or (not cell[:8].isdecimal() and looks_like_date(cell))
 
 
 def _is_sorted(values: npt.NDArray[Any]) -> bool:

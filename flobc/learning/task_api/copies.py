@@ -41,15 +41,21 @@ def number_copies(contents: Iterable[Hashable], columns: Iterable[Iterable[Hasha
         contents: All that each example holds, or a digest of it.
         columns: The values of each feature. Without them, equal examples are always copies, as images and texts are.
     """
-    numbers = number_equal(contents)
+    sizes = None if columns is None else (np.array(list(Counter(column).values())) for column in columns)
+    return keep_copies(number_equal(contents), sizes)
+
+
+def keep_copies(numbers: Indices, value_counts: Iterable[Indices] | None) -> Indices:
+    """Like :func:`number_copies`, from a number for each example's contents, and the counts of each feature."""
     num_different = int(numbers.max(initial=-1)) + 1
     num_repeats = len(numbers) - num_different
     if not num_repeats or num_different < FEWEST_DIFFERENT:
         return np.arange(len(numbers))
-    if columns is None:
+    if value_counts is None:
         return numbers
 
-    pairs_by_chance = math.comb(len(numbers), 2) * math.prod(map(_compute_chance_of_equality, columns))
+    chances_of_equality = (int((counts**2).sum()) / len(numbers) ** 2 for counts in value_counts)
+    pairs_by_chance = math.comb(len(numbers), 2) * math.prod(chances_of_equality)
     return numbers if num_repeats > _EXCESS * pairs_by_chance else np.arange(len(numbers))
 
 
@@ -61,8 +67,3 @@ def number_array_copies(arrays: Sequence[npt.NDArray[Any]]) -> Indices:
     columns = (column.tolist() for table in tables for column in table.T[:: 1 + table.shape[1] // _MAX_COLUMNS])
     # The columns of a one-hot code would count as independent evidence, although they are one feature.
     return number_copies(contents, (column for column in columns if len(set(column)) > 2))
-
-
-def _compute_chance_of_equality(column: Iterable[Hashable]) -> float:
-    counts = Counter(column)
-    return sum(count**2 for count in counts.values()) / counts.total() ** 2

@@ -119,7 +119,7 @@ def _score_tables(
 ) -> tuple[Examples, npt.NDArray[np.str_] | None]:
     """Return the model's outputs with the labels, and the site of each row."""
     encoding = read_encoding(exported.encoding, "The model")
-    table = read_tables(data)
+    table = read_tables(data, encoding, [site_column])
     has_sites = len(set(table.files)) > 1
     for name in filter(None, (encoding.label.name, site_column)):
         if name not in table.columns:
@@ -135,7 +135,12 @@ def _score_tables(
 
     scored_examples = Examples(exported.score_rows(encoding.encode(table)).numpy(), encoding.encode_outcomes(table))
     changes = describe_suspected_codes(table, encoding) + encoding.describe_changes(table)
-    for warning in describe_left_out(data) + compare_with_schema(table, encoding, "the training data") + changes:
+    for warning in (
+        *describe_left_out(data),
+        *table.warnings,
+        *compare_with_schema(table, encoding, "the training data"),
+        *changes,
+    ):
         logger.warning("%s", warning)
 
     if site_column:

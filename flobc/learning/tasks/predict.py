@@ -85,14 +85,19 @@ def _predict_pictures(exported: ExportedModel, data: Path) -> Predictions:
 
 def _predict_tables(exported: ExportedModel, encoding: TableEncoding, data: Path) -> Predictions:
     """Predict a class, a number or a relative hazard for each row, and warn of columns that differ from training."""
-    table = read_tables(data)
+    table = read_tables(data, encoding)
     outputs = exported.score_rows(encoding.encode(table))
 
     # The label is not an input, so its cells may be anything.
     label = encoding.label
     features = replace(table, columns={name: cells for name, cells in table.columns.items() if name != label.name})
     changes = describe_suspected_codes(features, encoding) + encoding.describe_changes(table)
-    for warning in describe_left_out(data) + compare_with_schema(features, encoding, "the training data") + changes:
+    for warning in (
+        *describe_left_out(data),
+        *table.warnings,
+        *compare_with_schema(features, encoding, "the training data"),
+        *changes,
+    ):
         logger.warning("%s", warning)
 
     columns = table.columns

@@ -7,10 +7,11 @@ from typing import Literal
 
 import numpy as np
 
-from flobc.learning.data.column_encoding import Column, Numbers, mark_declared_missing, read_categories, read_numbers
+from flobc.learning.data.column_encoding import Column, mark_declared_missing, read_categories, read_numbers
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.disclosure import Persons, identify_persons, winsorise
 from flobc.learning.data.loaded_data import TableRows
+from flobc.learning.data.number_forms import Numbers
 from flobc.learning.data.site_results import RepeatedExamples
 from flobc.learning.data.table_encoding import TableEncoding
 from flobc.learning.data.task_uri import parse_criterion

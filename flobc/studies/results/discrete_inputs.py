@@ -10,8 +10,9 @@ from collections.abc import Callable, Iterator, Sequence
 
 import numpy as np
 
-from flobc.learning.data.column_encoding import Numbers, read_categories
+from flobc.learning.data.column_encoding import read_categories
 from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.number_forms import Numbers
 from flobc.learning.data.table_encoding import TableEncoding
 from flobc.learning.task_api.task import Examples, Indices, Outcomes
 

@@ -264,7 +264,7 @@ def _read_schema_option(path: Path, task: TaskUri, sample: Sample, *, is_private
 
 def _read_rows(path: Path, encoding: TableEncoding, min_patients: int, where: Sequence[str] = ()) -> Table:
     """Return the included rows, or raise DataError if the encoding's codes would reveal a person."""
-    whole = read_tables(path)
+    whole = read_tables(path, encoding, DataOptions(where=tuple(where)).list_columns())
     eligible, _ = select_eligible(whole, where, encoding)
     included, _ = drop_unlabelled(eligible, encoding.label, encoding.time)
     require_frequent_codes(encoding, whole, included, min_patients)

@@ -20,6 +20,7 @@ from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.data_files import describe_left_out, read_tables
 from flobc.learning.data.disclosure import Persons, identify_persons, winsorise
 from flobc.learning.data.eligibility import select_eligible
+from flobc.learning.data.loaded_data import build_data_options
 from flobc.learning.data.repeated_ids import find_person_column
 from flobc.learning.data.schema_checks import compare_with_schema, describe_suspected_code, find_suspected_codes
 from flobc.learning.data.schema_files import read_schema
@@ -38,8 +39,8 @@ class TableCheck:
 
     def __init__(self, path: Path, schema: Path, options: TaskUri) -> None:
         self._path = path
-        self._table = read_tables(path)
         self._schema = read_schema(schema)
+        self._table = read_tables(path, self._schema, build_data_options(options, path.parent).list_columns())
         self._options = options
 
     def require_columns(self) -> None:

@@ -11,10 +11,12 @@ from pyarrow import parquet
 from sklearn import datasets
 
 from flobc.errors import DataError, UsageError
-from flobc.learning.data.column_encoding import parse_dates, parse_hours, parse_numbers, recognise
+from flobc.learning.data.column_encoding import parse_hours, recognise
 from flobc.learning.data.csv_tables import Table, read_table
+from flobc.learning.data.date_forms import parse_dates
 from flobc.learning.data.loaded_data import DataOptions
 from flobc.learning.data.loader import count_groups, load_own
+from flobc.learning.data.number_forms import parse_numbers
 from flobc.learning.data.parquet_and_arrow import read_any_table
 from flobc.learning.data.partitioning import parse_scheme
 from flobc.learning.data.party_files import MANIFEST_NAME
@@ -168,7 +170,7 @@ def test_cells_stay_text_and_rows_know_their_lines(tmp_path):
     path.write_bytes(b'\xef\xbb\xbfcode;note\r\n007;NA\r\n\r\n1,50;"a\r\n\r\n""b"""\r\n;\r\n1e3; true')
     table = read_table(path)
     assert table.columns == {"code": ["007", "1,50", "", "1e3"], "note": ["NA", 'a\r\n\r\n"b"', "", "true"]}
-    assert table.lines == [2, 4, 7, 8]
+    assert table.lines.tolist() == [2, 4, 7, 8]
     path.write_bytes(path.read_bytes() + b"\n\nalone\n")
     with pytest.raises(DataError, match=r"Line 10 of .* has 1 values, but there are 2 columns"):
         read_table(path)

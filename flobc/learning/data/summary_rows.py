@@ -1,0 +1,89 @@
+"""Leave out the rows of totals and averages that spreadsheets and reports put among the examples.
+
+One such row can be hundreds of times as large as all others, and spoil the scale of every column.
+"""
+
+import re
+from dataclasses import replace
+
+import numpy as np
+
+from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.number_forms import Numbers, parse_numbers
+from flobc.learning.task_api.task import Indices
+
+_WORDS = (
+    r"(sub)?totals?|sum|summe|zwischensumme|gesamt(summe|ergebnis)?|insgesamt|ergebnis|totale|totaal|totalt|somme|suma"
+    r"|summa|soma|razem|итого|всего|合计|合計|总计|average|avg|mean|mittelwert|durchschnitt|moyenne"
+)
+_SUMMARY = re.compile(rf"(.* )?({_WORDS})([ :(].*)?", re.IGNORECASE)
+_LAST_ROWS = 3
+_FEWEST_TERMS = 3
+"""Fewer numbers often add up by chance."""
+_FEWEST_ROWS = 10
+_ROUNDING = 1e-3
+
+
+def drop_summaries(table: Table) -> Table:
+    """Return the table of one file without its summaries. A warning names their lines.
+
+    A summary is one of these:
+
+    - The first or one of the last rows, with a number that is the sum of its column and far above all its terms.
+    - Such a row that begins with a word such as "Total", if no other row has that cell and it has empty ones.
+    - Any row that has such a word in the first column, and the sum of the rows since the last summary.
+    """
+    if len(table) < _FEWEST_ROWS:
+        return table
+
+    is_example = np.ones(len(table), bool)
+    is_example[_find_subtotals(table)] = False
+    edges = [0, *range(len(table) - _LAST_ROWS, len(table))]
+    cells = {row: {name: column[row : row + 1][0] for name, column in table.columns.items()} for row in edges}
+    is_example[[row for row in edges if _is_named(table, cells[row])]] = False
+
+    for row in edges:
+        others = is_example & (np.arange(len(table)) != row)
+        has_number = ~np.isnan(parse_numbers(cells[row].values(), ","))
+        columns = (
+            column.numbers for column, is_read in zip(table.columns.values(), has_number, strict=True) if is_read
+        )
+        is_example[row] &= not any(_is_sum(numbers[row], numbers, others, excess=2) for numbers in columns)
+
+    if is_example.all():
+        return table
+    lines = [str(line) for line in table.lines[~is_example].tolist()]
+    shown = f"line {lines[0]}" if len(lines) == 1 else f"lines {', '.join(lines[:5])}{', ...' * (len(lines) > 5)}"
+    warning = f"Left out of {table.name}: {shown}, with totals or averages of the other rows."
+    return replace(table.select(np.flatnonzero(is_example)), warnings=(*table.warnings, warning))
+
+
+def _is_named(table: Table, cells: dict[str, str]) -> bool:
+    name, cell = next(((name, cell) for name, cell in cells.items() if cell), ("", ""))
+    is_summary = _SUMMARY.fullmatch(cell) is not None and len(cell.split()) <= 3 and "" in cells.values()
+    return is_summary and table.columns[name].count_values()[cell] == 1
+
+
+def _find_subtotals(table: Table) -> list[int]:
+    first_column = next(iter(table.columns.values()))
+    is_named = first_column.search(_WORDS)
+    if 3 * is_named.sum() > len(table):  # a value of a category
+        return []
+
+    subtotals = [-1]
+    for row in np.flatnonzero(is_named).tolist():
+        if _SUMMARY.fullmatch(first_column[row]):
+            start = subtotals[-1] + 1
+            columns = (cells.numbers for cells in table.columns.values())
+            if any(_is_sum(numbers[row], numbers, slice(start, row), excess=1.5) for numbers in columns):
+                subtotals.append(row)
+    return subtotals[1:]
+
+
+def _is_sum(total: float, numbers: Numbers, rows: Indices | slice, excess: float) -> bool:
+    """Return whether ``total`` is the sum of these rows, and more than ``excess`` times as large as each."""
+    if not abs(total) > excess * np.nanmax(np.abs(numbers[rows][:_FEWEST_ROWS]), initial=0):  # spares most of the work
+        return False
+    terms = np.nan_to_num(numbers[rows])
+    is_large = np.count_nonzero(terms) >= _FEWEST_TERMS and abs(total) > excess * np.abs(terms).max()
+    return bool(is_large and abs(terms.sum() - total) <= _ROUNDING * abs(total))
