@@ -19,6 +19,7 @@ import pyarrow.compute as pc
 import pyarrow.csv
 
 SHAPES = ("measurements", "register", "european")
+FLOBC = "from flobc.cli.main import main; raise SystemExit(main())"
 READ = "import sys, pyarrow.csv as c; c.read_csv(sys.argv[1], parse_options=c.ParseOptions(delimiter=sys.argv[2]))"
 
 
@@ -67,7 +68,7 @@ def main() -> None:
         for shape in SHAPES:
             delimiter = write_table(path, shape, options.rows)
             reading = measure(["-c", READ, str(path), delimiter], options.repeats)
-            describing = measure(["-m", "flobc", "data", "describe", str(path), "--label", "outcome"], options.repeats)
+            describing = measure(["-c", FLOBC, "data", "describe", str(path), "--label", "outcome"], options.repeats)
             figures = (f"{a:.2f} s | {b:.2f} s | {b / a:.1f}" for a, b in zip(reading, describing, strict=True))
             print(f"| {shape} | {' | '.join(figures)} |", flush=True)
 

@@ -8,6 +8,7 @@ read. Python sees only distinct texts, and none at all in a column of plain numb
 import unicodedata
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -23,6 +24,7 @@ from flobc.learning.task_api.task import Indices
 
 _USUAL_GAPS = ("", "NA", "N/A", "n/a", "NaN", "nan", "NULL", "null", "?", ".")
 _PROBED_ROWS = 100
+_THREADED_ROWS = 50_000
 
 
 def import_arrow() -> Any:
@@ -30,6 +32,16 @@ def import_arrow() -> Any:
     import pyarrow.compute  # noqa: PLC0415
 
     return pyarrow
+
+
+def map_columns[Item, Result](
+    function: Callable[[Item], Result], columns: Iterable[Item], num_rows: int
+) -> list[Result]:
+    """Return ``function(column)`` for each column. Long columns get threads, because Arrow and NumPy release the GIL."""
+    if num_rows < _THREADED_ROWS:
+        return list(map(function, columns))
+    with ThreadPoolExecutor(import_arrow().cpu_count()) as threads:
+        return list(threads.map(function, columns))
 
 
 @dataclass(frozen=True, eq=False)
@@ -102,15 +114,19 @@ class FileCells:
             texts = arrow.compute.replace_substring(texts, ",", ".")
 
         with suppress(arrow.ArrowInvalid):
-            numbers = arrow.chunked_array(map(_cast, texts.chunks), arrow.float64()).to_numpy()
-            return np.where(np.abs(numbers) <= LARGEST, numbers, np.nan), sign
+            numbers = _cast(texts, has_gaps=not set(head).isdisjoint(_USUAL_GAPS)).to_numpy()
+            is_too_large = np.abs(numbers) > LARGEST
+            return np.where(is_too_large, np.nan, numbers) if is_too_large.any() else numbers, sign
         return None
 
 
-def _cast(texts: Any) -> Any:
+def _cast(texts: Any, *, has_gaps: bool) -> Any:
     arrow = import_arrow()
+    if not has_gaps:
+        with suppress(arrow.ArrowInvalid):
+            return texts.cast(arrow.float64())
     is_gap = arrow.compute.is_in(texts, arrow.array(_USUAL_GAPS))
-    return (arrow.compute.if_else(is_gap, None, texts) if is_gap.true_count else texts).cast(arrow.float64())
+    return arrow.compute.if_else(is_gap, None, texts).cast(arrow.float64())
 
 
 class Cells(Sequence[str]):
@@ -124,6 +140,7 @@ class Cells(Sequence[str]):
     def __init__(self, files: Sequence[FileCells], rows: Indices | None = None) -> None:
         self.files = tuple(files)
         self._rows = rows
+        self._translations: dict[Callable[[str], str], Cells] = {}
 
     @classmethod
     def from_texts(cls, texts: Iterable[str], form: NumberForm = NumberForm()) -> Cells:  # noqa: B008 - it is frozen
@@ -185,6 +202,8 @@ class Cells(Sequence[str]):
             return _find_distinct(texts)
         if not len(self._rows):
             return [], self._rows
+        if len(self.files) == 1 and "distinct" in vars(self.files[0]):
+            return _select_distinct(*self.files[0].distinct, self._rows)
         first = self._rows.min()  # pyarrow copies all chunks before it takes rows from them
         return _find_distinct(texts.slice(first, self._rows.max() + 1 - first).take(self._rows - first))
 
@@ -206,10 +225,25 @@ class Cells(Sequence[str]):
         return numbers
 
     @cached_property
+    def distinct_numbers(self) -> tuple[Numbers, Indices]:
+        """The distinct numbers in ascending order, and how many cells have each."""
+        values, counts = np.unique(self.numbers, return_counts=True)
+        end = len(values) - bool(len(self.word_rows))  # NaN comes last
+        return values[:end], counts[:end]
+
+    @cached_property
+    def word_rows(self) -> Indices:
+        """The rows whose cells have no number."""
+        return np.flatnonzero(np.isnan(self.numbers))
+
+    @property
     def words(self) -> Cells:
         """The cells that have no number."""
-        is_word = np.isnan(self.numbers)
-        return self if is_word.all() else self.select(np.flatnonzero(is_word))
+        return self if len(self.word_rows) == len(self) else self._words
+
+    @cached_property
+    def _words(self) -> Cells:
+        return self.select(self.word_rows)
 
     def gather(self, read: Callable[[FileCells], npt.NDArray[Any]]) -> npt.NDArray[Any]:
         """Return one value for each cell, from a function that returns one for each cell of a file."""
@@ -243,6 +277,12 @@ class Cells(Sequence[str]):
         match = import_arrow().compute.match_substring_regex
         return self.gather(lambda file: match(file.texts, pattern, ignore_case=True).to_numpy())
 
+    def translate_once(self, function: Callable[[str], str]) -> Cells:
+        """Like :meth:`translate`, but keep the result for further calls with this function."""
+        if function not in self._translations:
+            self._translations[function] = self.translate(function)
+        return self._translations[function]
+
     def rank(self) -> Indices:
         """Return the place of each cell among the sorted distinct texts."""
         return np.argsort(np.argsort(np.array(self.values)))[self.codes]
@@ -266,6 +306,13 @@ def _find_distinct(texts: Any) -> tuple[list[str], Indices]:
         values = composed if len(set(composed)) < len(set(values)) else values
     values, places = _merge_equal(values)
     return values, places[encoded.indices.to_numpy()]
+
+
+def _select_distinct(values: list[str], codes: Indices, rows: Indices) -> tuple[list[str], Indices]:
+    encoded = import_arrow().array(codes[rows]).dictionary_encode()
+    return list(map(values.__getitem__, encoded.dictionary.to_numpy().tolist())), encoded.indices.to_numpy().astype(
+        np.int64
+    )
 
 
 def _merge_equal(values: list[str]) -> tuple[list[str], Indices]:

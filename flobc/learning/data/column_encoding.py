@@ -36,7 +36,7 @@ from flobc.learning.data.export_conventions import (
     UNKNOWN,
     is_usual_missing_code,
     split_words,
-    suspect_missing_codes,
+    suspect_among_distinct,
 )
 from flobc.learning.data.number_forms import Numbers, parse_numbers
 from flobc.learning.task_api.task import Indices
@@ -206,12 +206,12 @@ def _recognise_numbers(table: Table, name: str, num_present: int) -> Column | No
     """
     cells = table.columns[name]
     numbers = cells.numbers
-    values = np.unique(numbers[~np.isnan(numbers)])
+    values, _ = cells.distinct_numbers
     plain_column = Column(name, "number")
     if not len(values):
         return plain_column if all(cell.lower() in UNKNOWN for cell in cells.values) else None
 
-    if not np.isnan(numbers).any() and is_row_number_column(name, numbers):
+    if not len(cells.word_rows) and is_row_number_column(name, numbers):
         return Column(name, "unused", why="numbers the rows")
     if _are_codes(name, values, num_present):
         return None
@@ -264,8 +264,9 @@ def suspect_codes(column: Column, table: Table) -> list[str]:
         is_placeholder = np.isin(_parse_column(column, table).numbers, parse_dates(PLACEHOLDER_DAYS, ISO))
         return sorted(cells.select(np.flatnonzero(is_placeholder)).values)
 
-    numbers = cells.numbers[~mark_declared_missing(column, table)]
-    return [f"{code:.15g}" for code in suspect_missing_codes(numbers)]
+    if column.missing:
+        cells = cells.select(np.flatnonzero(~mark_declared_missing(column, table)))
+    return [f"{code:.15g}" for code in suspect_among_distinct(*cells.distinct_numbers)]
 
 
 def find_text_column(table: Table, names: Sequence[str]) -> str:
@@ -308,7 +309,8 @@ def fit(column: Column, table: Table) -> Column:
         return column
 
     numbers = read_numbers(column, table)
-    known_numbers = numbers[~np.isnan(numbers)]
+    is_missing = np.isnan(numbers)
+    known_numbers = numbers[~is_missing] if is_missing.any() else numbers
     if len(known_numbers) == 0:
         return column.to_unused(f"{EMPTY} in the training data")
 
@@ -375,14 +377,15 @@ def count_changes(column: Column, table: Table) -> dict[str, int]:
         unknown = read_categories(column, table).map(lambda value: value not in column.values, bool)
         return {"rare or new categories, ignored": int(unknown.sum())}
 
-    distances = np.abs(read_numbers(column, table) - column.mean) / column.scale
+    distances = read_numbers(column, table) - column.mean
+    np.divide(np.abs(distances, out=distances), column.scale, out=distances)
     limits = dict(column.limits)
     cells = table.columns[column.name]
     is_limit = _mark_words(cells, lambda cell: cell in limits or bool(LIMIT.match(cell)))
     return {
         "results beyond a limit of detection, replaced by a number": int((~np.isnan(distances[is_limit])).sum()),
-        "missing values, replaced by the mean": int(np.isnan(distances).sum()),
-        f"outliers, cut at {_MAX_DEVIATIONS:g} standard deviations": int((distances > _MAX_DEVIATIONS).sum()),
+        "missing values, replaced by the mean": np.count_nonzero(np.isnan(distances)),
+        f"outliers, cut at {_MAX_DEVIATIONS:g} standard deviations": np.count_nonzero(distances > _MAX_DEVIATIONS),
     }
 
 
@@ -410,8 +413,8 @@ def mark_declared_missing(column: Column, table: Table) -> npt.NDArray[np.bool_]
 
 def _mark_words(cells: Cells, test: Callable[[str], bool]) -> npt.NDArray[np.bool_]:
     """Return which cells have no number and pass a test."""
-    is_marked = np.isnan(cells.numbers)
-    is_marked[is_marked] = cells.words.map(test, bool)
+    is_marked = np.zeros(len(cells), bool)
+    is_marked[cells.word_rows] = cells.words.map(test, bool)
     return is_marked
 
 
@@ -432,7 +435,7 @@ def read_categories(column: Column, table: Table) -> Cells:
 
 
 def read_numbers(column: Column, table: Table) -> Numbers:
-    """Return a column's numbers, or its times in days; NaN where they are missing.
+    """Return a column's numbers, or its times in days; NaN where they are missing. Do not change the array.
 
     Raises:
         DataError: A cell is neither missing nor such a value.
@@ -468,6 +471,8 @@ def _parse_column(column: Column, table: Table) -> _ParsedColumn:
             numbers = cells.gather(lambda file: file.read_days(column.format)).copy()
         except UnclearDates as error:
             raise _build_unclear_dates(table, column.name, str(error)) from None
+    elif not column.missing and all(cell.lower() in NO_NUMBER for cell in cells.words.values) and not column.limits:
+        return _ParsedColumn(cells.numbers, [])
     else:
         numbers = cells.numbers.copy()
         limit_rows, substitutes = _substitute_limits(cells)
@@ -477,14 +482,12 @@ def _parse_column(column: Column, table: Table) -> _ParsedColumn:
         limits = {_fold_limit(text): number for text, number in column.limits}
         declared_numbers = cells.words.map(lambda cell: limits.get(_fold_limit(cell), np.nan), float)
         is_declared = ~np.isnan(declared_numbers)
-        numbers[np.flatnonzero(np.isnan(cells.numbers))[is_declared]] = declared_numbers[is_declared]
+        numbers[cells.word_rows[is_declared]] = declared_numbers[is_declared]
 
     is_missing = mark_declared_missing(column, table)
     numbers[is_missing] = np.nan
     is_word = np.isnan(numbers) & ~is_missing
-    # In a column of numbers, these cells are usually its words, whose distinct texts are known already.
-    words = cells.words if np.array_equal(is_word, np.isnan(cells.numbers)) else cells.select(np.flatnonzero(is_word))
-    is_wrong = words.map(lambda cell: cell.lower() not in NO_NUMBER, bool)
+    is_wrong = cells.select(np.flatnonzero(is_word)).map(lambda cell: cell.lower() not in NO_NUMBER, bool)
     return _ParsedColumn(numbers, np.flatnonzero(is_word)[is_wrong].tolist())
 
 

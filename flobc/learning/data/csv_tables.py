@@ -5,6 +5,7 @@ text. What a cell means is decided by FLoBC, because the genesis holds a digest 
 depend on how a version of a library guesses types.
 """
 
+import codecs
 import csv
 import io
 import re
@@ -13,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
-from statistics import median_high
+from statistics import median_low
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -25,7 +26,7 @@ from flobc.learning.data.number_forms import FEWEST_FRACTIONS, LARGEST, NumberFo
 from flobc.learning.task_api.task import Examples, Indices
 from flobc.text.did_you_mean import suggest
 
-_ENCODINGS = ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "cp1252", "cp1251", "cp932", "gb18030", "cp949")
+_ENCODINGS = ("utf-16", "utf-16-le", "utf-16-be", "cp1252", "cp1251", "cp932", "gb18030", "cp949")
 """A table has too few words to tell the code pages of Latin scripts apart, so only the most common one is listed."""
 _DELIMITERS = ",;\t|"
 _TITLE = re.compile(r"\Asep=.\n|\A([^,;\t|\n]*\n){0,9}\n")
@@ -42,8 +43,9 @@ _FEW_ROWS = 10
 """Smaller tables are not checked for row numbers, because a real feature may count up by chance."""
 _MAX_CELL_BYTES = 131_072
 """A longer cell is most likely the rest of the file after a quotation mark that is not closed."""
-_BLOCK_BYTES = 2**24
-"""pyarrow parses this much at a time, and refuses rows that are longer."""
+_BLOCK_BYTES = 2**21
+"""pyarrow parses this much at a time, and refuses rows that are longer. A wide table gets more."""
+_BLOCK_BYTES_PER_COLUMN = 2**12
 
 
 @dataclass(init=False)
@@ -142,7 +144,7 @@ def find_header(rows: Sequence[Sequence[str]]) -> int:
     """
     # The first cell always counts, because pandas and R give no name to their row numbers.
     sizes = [1 + sum(map(bool, row[1:])) if any(row) else 0 for row in rows]
-    typical = median_high([size for size in sizes if size] or [0])
+    typical = median_low([size for size in sizes if size] or [0])
     return next((index for index, size in enumerate(sizes) if 3 * size > 2 * typical), 0)
 
 
@@ -229,7 +231,9 @@ def _read_text(path: Path) -> _Text:
         with suppress(csv.Error):  # a cell is too long, which is reported later with its line
             rows += (([cell.strip() for cell in row], reader.line_num) for row in islice(reader, HEAD_ROWS))
     except UnicodeError as error:
-        raise DataError(f"Cannot read {path} as a table: it is not UTF-8 text; save it as CSV with UTF-8.") from error
+        raise DataError(
+            f"Cannot read {path} as a table: it is no text, or has an unusual encoding; save it as CSV with UTF-8."
+        ) from error
     except OSError as error:
         raise DataError(f"Cannot read {path} as a table: {error}.") from error
 
@@ -244,12 +248,15 @@ def _read_text(path: Path) -> _Text:
 
 def _convert_to_utf8(content: bytes) -> tuple[bytes, str]:
     """Return a file's text in UTF-8, and the name of the encoding that it had."""
-    import chardet  # noqa: PLC0415 - services that read no data do not need it
+    # UTF-8 is never guessed, because digests of stored encodings depend on it. UTF-16 has a zero in its first letters.
+    with suppress(UnicodeDecodeError):
+        if b"\0" not in content[:4] and (content.isascii() or content.decode()):
+            return content.removeprefix(codecs.BOM_UTF8), "utf-8"
 
-    has_late_accents = content[:_HEAD_BYTES].isascii() and not content.isascii()
-    max_bytes = len(content) if has_late_accents else _HEAD_BYTES
-    encoding = chardet.detect(content, max_bytes=max_bytes, include_encodings=_ENCODINGS)["encoding"] or "utf-8"
-    return content if encoding == "utf-8" else content.decode(encoding).encode(), encoding
+    import chardet  # noqa: PLC0415 - few files need it
+
+    encoding = chardet.detect(content, max_bytes=len(content), include_encodings=_ENCODINGS)["encoding"] or "utf-8"
+    return content.decode(encoding).encode(), encoding
 
 
 def _sniff_delimiter(head: str) -> str:
@@ -285,7 +292,9 @@ def _read_cells(path: Path, text: _Text, header: Sequence[str]) -> tuple[list[An
     try:
         table = pyarrow.csv.read_csv(
             pyarrow.BufferReader(content),
-            pyarrow.csv.ReadOptions(column_names=header, block_size=_BLOCK_BYTES),
+            pyarrow.csv.ReadOptions(
+                column_names=header, block_size=max(_BLOCK_BYTES, _BLOCK_BYTES_PER_COLUMN * len(header))
+            ),
             pyarrow.csv.ParseOptions(
                 delimiter=text.delimiter, newlines_in_values=has_quotes, invalid_row_handler=skip_ragged
             ),
@@ -293,15 +302,17 @@ def _read_cells(path: Path, text: _Text, header: Sequence[str]) -> tuple[list[An
         )
     except pyarrow.ArrowException as error:
         _require_no_ragged(path, text, ragged_rows)
-        raise DataError(f"Cannot read {path} as a table: {error}.") from error
+        raise DataError(
+            f"Cannot read {path} as a table ({error}); save it as CSV with UTF-8, and close each quotation mark."
+        ) from error
     _require_no_ragged(path, text, ragged_rows)
 
     lines = text.num_skipped + _find_lines(content, table, {b"", *ragged_rows})
     for name, column in zip(header, table.columns, strict=True):
-        too_long = np.flatnonzero(pyarrow.compute.binary_length(column).to_numpy() > _MAX_CELL_BYTES)
-        if too_long.size:
+        lengths = pyarrow.compute.binary_length(column)
+        if pyarrow.compute.max(lengths).as_py() > _MAX_CELL_BYTES:
             raise DataError(
-                f"Line {lines[too_long[0]]} of {path} has more than {_MAX_CELL_BYTES} bytes in column {name!r}; "
+                f"Line {lines[np.argmax(lengths.to_numpy() > _MAX_CELL_BYTES)]} of {path} has more than {_MAX_CELL_BYTES} bytes in column {name!r}; "
                 "close its quotation mark, or shorten it."
             )
     return table.slice(1).columns, lines[1:]  # without the header
@@ -321,7 +332,11 @@ def _require_no_ragged(path: Path, text: _Text, ragged_rows: Mapping[bytes, int]
 
 def _find_lines(content: bytes, table: Any, skipped: set[bytes]) -> Indices:
     """Return the line on which each row begins, from 1. A row spans several lines if its cells contain line breaks."""
-    if content.count(b"\n") + (not content.endswith(b"\n")) == len(table):
+    codes = np.frombuffer(content, np.uint8)  # NumPy counts several times as fast as ``bytes.count``
+    num_breaks = sum(
+        np.count_nonzero(part == ord("\n")) for part in np.array_split(codes, 1 + len(codes) // _HEAD_BYTES)
+    )
+    if num_breaks + (not content.endswith(b"\n")) == len(table):
         return np.arange(1, len(table) + 1)
 
     breaks = np.zeros(len(table), np.int64)
@@ -364,10 +379,11 @@ def is_row_number_column(name: str, column: npt.NDArray[np.float64]) -> bool:
     if len(column) < _FEW_ROWS:
         return False
 
-    is_whole = bool(np.all(column == np.floor(column)))
+    if column[1] - column[0] == 1 and np.all(np.diff(column) == 1):
+        return True
     is_key = _NUMBERING.fullmatch(name) is not None and len(np.unique(column)) == len(column)
     is_index = _INDEX.fullmatch(name) is not None
-    return (is_whole and (is_key or is_index)) or bool(np.all(np.diff(column) == 1))
+    return (is_key or is_index) and bool(np.all(column == np.floor(column)))
 
 
 def require_no_row_numbers(path: Path, header: Sequence[str], table: npt.NDArray[np.float64], label: str) -> None:

@@ -15,7 +15,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError
-from flobc.learning.data.cells import Cells
+from flobc.learning.data.cells import Cells, map_columns
 from flobc.learning.data.column_encoding import (
     CONSTANT,
     EMPTY,
@@ -41,6 +41,7 @@ _DIGITS = 2
 _TOO_FEW = "too few persons share its values, or differ in them"
 _BY_ROWS = "Each row counts as one person; if a person has several, give --group-by."
 _SHOWN = 10
+_PROBED_ROWS = 4000
 
 
 class Persons:
@@ -120,17 +121,22 @@ def winsorise(numbers: Numbers, persons: Indices, min_patients: int) -> Numbers:
     Returns:
         The cut numbers, or only NaN if too few persons have any.
     """
-    # Each person's lowest and highest number. They stay NaN for a person without any.
-    lowest, highest = np.full((2, persons.max(initial=0) + 1), np.nan)
-    np.fmin.at(lowest, persons, numbers)
-    np.fmax.at(highest, persons, numbers)
-    is_known = ~np.isnan(lowest)
-    if is_known.sum() < count_needed_for_mean(min_patients):
-        return np.full_like(numbers, np.nan)
 
-    lower_limit = np.partition(lowest[is_known], min_patients - 1)[min_patients - 1]
-    upper_limit = np.partition(highest[is_known], -min_patients)[-min_patients]
-    return np.clip(numbers, float(lower_limit), float(upper_limit))
+    def find_limit(signed: Numbers, num_persons: int) -> float:
+        """Return the lowest number at which the sorted rows have reached ``num_persons`` different persons, or NaN."""
+        bound = _reach(signed[:_PROBED_ROWS], persons[:_PROBED_ROWS], num_persons)  # so that few rows are sorted
+        rows = np.flatnonzero(signed <= (np.inf if np.isnan(bound) else bound))
+        return _reach(signed[rows], persons[rows], num_persons)
+
+    if np.isnan(find_limit(numbers, count_needed_for_mean(min_patients))):
+        return np.full_like(numbers, np.nan)
+    return np.clip(numbers, find_limit(numbers, min_patients), -find_limit(-numbers, min_patients))
+
+
+def _reach(numbers: Numbers, persons: Indices, num_persons: int) -> float:
+    order = np.argsort(numbers)  # NaN comes last
+    first_places = np.sort(np.unique(persons[order], return_index=True)[1])
+    return float(numbers[order[first_places[num_persons - 1]]]) if len(first_places) >= num_persons else np.nan
 
 
 def protect_encoding(
@@ -169,7 +175,7 @@ def protect_columns(encoding: TableEncoding, persons: Persons) -> TableEncoding:
     Raises:
         DataError: The label's mean would reveal a person, or no column remains.
     """
-    columns = tuple(_protect(column, persons) for column in encoding.columns)
+    columns = tuple(map_columns(lambda column: _protect(column, persons), encoding.columns, len(persons.table)))
     protected_encoding = replace(encoding, label=_protect_label(encoding.label, persons), columns=columns)
     if not protected_encoding.inputs:
         raise DataError(
@@ -375,16 +381,18 @@ def _protect_numbers(column: Column, persons: Persons) -> Column:
         return column.to_unused(_TOO_FEW)
 
     has_gaps = column.gaps and persons.have_enough(~is_known)
-    if not has_gaps and not np.ptp(numbers[is_known]):
+    rows = slice(None) if is_known.all() else np.flatnonzero(is_known)
+    if not has_gaps and not np.ptp(numbers[rows]):
         return column.to_unused(_TOO_FEW)
 
-    mean, scale = _compute_rounded(numbers[is_known], persons.numbers[is_known])
+    mean, scale = _compute_rounded(numbers[rows], persons.numbers[rows])
     return replace(column, mean=mean, scale=scale, gaps=has_gaps)
 
 
 def _compute_rounded(numbers: Numbers, persons: Indices) -> tuple[float, float]:
     """Return a mean and a scale in which all persons have the same weight."""
-    weights = 1 / np.bincount(persons)[persons]
+    sizes = np.bincount(persons)
+    weights = 1 / sizes[persons] if sizes.max() > 1 else None
     mean = float(np.average(numbers, weights=weights))
     scale = sqrt(np.average((numbers - mean) ** 2, weights=weights)) if np.ptp(numbers) else 1.0
 

@@ -110,7 +110,7 @@ def _mark_known(column: Column, table: Table, named: str) -> npt.NDArray[np.bool
 
 def _read_ranges(column: Column, table: Table) -> tuple[Numbers, Numbers]:
     """Return the lowest and the highest value that each cell can stand for."""
-    lowest = read_numbers(column, table)
+    lowest = read_numbers(column, table).copy()
     highest = lowest.copy()
     cells = table.columns[column.name]
     bounds = cells.gather(lambda file: file.bounds)

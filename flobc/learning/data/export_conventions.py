@@ -39,6 +39,7 @@ _STEP = 2
 """A scale may have steps of this size, as from -1 to 1."""
 _NEIGHBOURS = 10
 """Ten whole numbers include a round one, which people prefer when they estimate."""
+_WINDOW = 5000
 _BY_CHANCE = 3
 """This many patients may share the highest age."""
 _SPIKE = 5
@@ -86,27 +87,35 @@ def suspect_missing_codes(numbers: npt.NDArray[np.float64]) -> list[float]:
         >>> suspect_missing_codes(np.array([54, 61, 77, 88, 93, 99, 999, -9.0]))
         [-9.0, 999.0]
     """
-    values, counts = np.unique(numbers[~np.isnan(numbers)], return_counts=True)
-    # A code is whole, or begins with 99 and is just below the next whole number.
-    is_candidate = (values == np.floor(values)) | (np.abs(values) % 100 >= 99.89)
+    return suspect_among_distinct(*np.unique(numbers[~np.isnan(numbers)], return_counts=True))
+
+
+def suspect_among_distinct(values: npt.NDArray[np.float64], counts: npt.NDArray[np.intp]) -> list[float]:
+    """Like :func:`suspect_missing_codes`, for the distinct numbers in ascending order and their counts."""
+    # A code is whole, or ends like 99.9.
+    sizes = np.abs(values)
+    is_candidate = (sizes == np.floor(sizes)) | ((sizes > 99) & (np.ceil(sizes) - sizes < 0.11))
     is_candidate[is_candidate] = [
         bool(_MISSING_CODE.fullmatch(f"{value:.15g}")) for value in values[is_candidate].tolist()
     ]
     is_candidate |= values >= _find_remote_codes(values[~is_candidate], counts[~is_candidate])
-    ordinary_values = values[~is_candidate]
+    ordinary_values, ordinary_counts = values[~is_candidate], counts[~is_candidate]
     if len(ordinary_values) < 2:
         return []
 
     suspected_codes = []
     for code, count in zip(values[is_candidate].tolist(), counts[is_candidate].tolist(), strict=True):
-        nearest_counts = counts[~is_candidate][np.argsort(np.abs(ordinary_values - code))[:_NEIGHBOURS]]
+        # In a long column, only the values around the code are sorted by their distance.
+        start = max(0, int(np.searchsorted(ordinary_values, code)) - _WINDOW)
+        distances = np.abs(ordinary_values[start : start + 2 * _WINDOW] - code)
+        nearest_counts = ordinary_counts[start + np.argsort(distances)[:_NEIGHBOURS]]
         # A saturation of 98 % and an Apgar score of 9 are frequent, but so are the values beside them.
-        adjacent_count = counts[np.abs(values - code) == 1].sum() if abs(code) < 100 else 0
+        adjacent_count = counts[(values == code - 1) | (values == code + 1)].sum() if abs(code) < 100 else 0
         is_spike = len(nearest_counts) == _NEIGHBOURS and count > _SPIKE * max(nearest_counts.max(), adjacent_count)
 
         gap = _measure_gap(code, values, ordinary_values)
         # A code that a gap separates from the ordinary values needs one more sign of these three.
-        is_far = gap >= np.ptp(ordinary_values)
+        is_far = gap >= ordinary_values[-1] - ordinary_values[0]
         is_only_negative = code < 0 <= ordinary_values[0]
         is_frequent = count > max(nearest_counts.max(), 0 if abs(code) > 100 else _BY_CHANCE)
         if is_spike or (gap > _STEP and (is_far or is_only_negative or is_frequent)):
@@ -127,7 +136,8 @@ def _find_remote_codes(values: npt.NDArray[np.float64], counts: npt.NDArray[np.i
 def _measure_gap(code: float, values: npt.NDArray[np.float64], others: npt.NDArray[np.float64]) -> float:
     """Return the widest gap between one of the sorted ``values`` and the range of the ``others``."""
     edge = np.clip(code, others[0], others[-1])
-    return float(np.diff(values[(values >= min(code, edge)) & (values <= max(code, edge))]).max(initial=0))
+    between = values[np.searchsorted(values, min(code, edge)) : np.searchsorted(values, max(code, edge), "right")]
+    return float(np.diff(between).max(initial=0))
 
 
 def guess_event(classes: Sequence[str]) -> str:

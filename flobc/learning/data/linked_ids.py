@@ -63,6 +63,8 @@ def _list_keys(table: Table, names: Sequence[str]) -> Iterator[tuple[str, Cells]
     for name in names:
         if OWN_NAME.fullmatch(split_words(name)):
             yield name, read_ids(table, name)
+        elif (names_persons(name) or names_ids(name)) and not table.columns[name].search(r"\D").any():
+            continue  # plain numbers have no parts
         elif names_persons(name):
             # Plain numbers have one spelling, and ``recognise_id`` knows whether each file only counts its rows.
             if not "".join(read_ids(table, name).values).isdecimal():

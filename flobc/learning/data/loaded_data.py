@@ -43,7 +43,7 @@ class DataOptions:
         event: The class of the label that is the event.
         time: The column with the time to the event.
         is_draft: Whether the result is the draft of a schema, which the user will read. Doubtful guesses are then
-            warnings instead of errors, and a given ``schema`` is fitted again.
+            warnings instead of errors, and a given ``schema`` is fitted again. A draft has no examples.
         is_exact: Whether the encoding keeps exact means and rare values. The caller must then protect it itself.
         division: The earlier division that the data continues.
     """

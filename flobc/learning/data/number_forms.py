@@ -19,8 +19,8 @@ FEWEST_FRACTIONS = 20
 """Fewer different cells such as ``1,2`` may be lists of answers, and fewer such as ``1.2`` may be versions."""
 _UNITS = "$€£% \u00a0\u202f"
 _GROUPED = {
-    decimal: re.compile(rf"[+-]?[1-9]\d{{0,2}}([{other} '\u2019\u00a0\u202f])\d{{3}}(\1\d{{3}})*([{decimal}]\d*)?")
-    for decimal, other in (".,", ",.")
+    decimal: re.compile(rf"[+-]?[1-9]\d{{0,2}}([{others}'\u2019\u00a0\u202f])\d{{3}}(\1\d{{3}})*([{decimal}]\d*)?")
+    for decimal, others in ((".", ","), (",", ". "))  # beside a decimal point, ``1 101`` is rather two numbers
 }
 """Numbers with a separator of thousands, by their decimal sign."""
 _UNCLEAR = re.compile(r"\D*[1-9]\d{0,2}([.,])\d{3}\D*")
@@ -66,7 +66,7 @@ class NumberForm:
             return min(shown), ""
         if self.declared:
             return self.declared, ""
-        is_usual = not shown and (self.delimiter == "," or unclear[1] == self.usual)
+        is_usual = not shown and (self.delimiter == "," or unclear[1] == self.usual or unclear[0][0] in "$£")
         return self.usual, "" if is_usual else unclear[0]
 
 

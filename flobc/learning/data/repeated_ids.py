@@ -44,6 +44,7 @@ _MAX_SHARE = 0.1
 """Texts are no names if more than this share of the rows has the same one."""
 _SURPRISE = 20
 """The label follows from a column only if at least this many rows would have another label by chance."""
+_PROBED_ROWS = 1000
 _JUMPS = 0.1
 """Between neighbouring ids the label changes at least this often. Along a real feature, such as an age, it does not."""
 
@@ -68,11 +69,11 @@ def number_persons(table: Table, column: str) -> Indices:
 
 def read_ids(table: Table, column: str) -> Cells:
     """Return each row's id in one spelling, so that ``007``, ``7`` and ``7.0`` are equal. A missing one is empty."""
-    return table.columns[column].translate(_read_id)
+    return table.columns[column].translate_once(_read_id)
 
 
 def _read_id(cell: str) -> str:
-    plain = normalise(cell).casefold().removesuffix(".0")
+    plain = "" if cell.lower() in MISSING else cell.casefold().removesuffix(".0")
     return plain.lstrip("0") or "0" if plain.isdecimal() else plain
 
 
@@ -208,12 +209,13 @@ def _has_repeated_names(table: Table, column: Column) -> bool:
     if column.why != FREE_TEXT and not names_ids(column.name):
         return False
 
+    if not len(table.columns[column.name].word_rows):  # such as the number of a visit
+        return False
+
     counts = read_ids(table, column.name).count_values()
     if "" in counts or len(counts) < _FEWEST_UNNAMED:
         return False
-    if len(counts) > (1 - _REPEATED) * counts.total() or max(counts.values()) > _MAX_SHARE * len(table):
-        return False
-    return bool(len(table.columns[column.name].words))  # and not the number of a visit, for example
+    return len(counts) <= (1 - _REPEATED) * counts.total() and max(counts.values()) <= _MAX_SHARE * len(table)
 
 
 def find_person_column(table: Table, columns: Sequence[Column], labels: npt.NDArray[Any]) -> str:
@@ -278,7 +280,11 @@ def _is_repeated_id(table: Table, name: str, labels: npt.NDArray[Any]) -> bool:
         min_values = _FEWEST_UNNAMED
 
     cells = table.columns[name]
-    if not is_named and not _may_decide(cells, labels):
+    if not is_named and not (
+        _may_decide(cells, labels) and _has_one_label(cells[:_PROBED_ROWS], labels[:_PROBED_ROWS])
+    ):
+        return False
+    if len(cells.distinct_numbers[0]) > (1 - _REPEATED) * len(cells):  # spares the texts of numbers that hardly repeat
         return False
     is_gap = cells.map(lambda cell: not normalise(cell), bool)
     if len(cells.values) < min_values or is_gap.sum() > _MAX_GAPS * len(cells):
@@ -292,15 +298,22 @@ def _is_repeated_id(table: Table, name: str, labels: npt.NDArray[Any]) -> bool:
 
 def _may_decide(cells: Cells, labels: npt.NDArray[Any]) -> bool:
     # A numeric target may simply be computed from this column, so only classes are evidence. And ids are not fractions.
-    return labels.dtype.kind == "i" and not (cells.numbers > np.floor(cells.numbers)).any()
+    numbers, _ = cells.distinct_numbers
+    return labels.dtype.kind == "i" and not (numbers > np.floor(numbers)).any()
+
+
+def _has_one_label(cells: Cells, labels: Indices) -> bool:
+    """Return whether all rows with equal cells have the same label."""
+    some_label = np.empty(len(cells.values), labels.dtype)
+    some_label[cells.codes] = labels
+    return bool((some_label[cells.codes] == labels).all())
 
 
 def _decides_label(cells: Cells, labels: npt.NDArray[Any]) -> bool:
     """Return whether a column decides the label as an id would: each value has one label, unrelated to its order."""
-    first_rows = np.full(len(cells.values), len(cells))
-    np.minimum.at(first_rows, cells.codes, np.arange(len(cells)))
-    if not _may_decide(cells, labels) or (labels[first_rows][cells.codes] != labels).any():
+    if not _may_decide(cells, labels) or not _has_one_label(cells, labels):
         return False
+    first_rows = np.unique(cells.codes, return_index=True)[1]
 
     # Estimate how many repeated rows would have another label by chance, and how often it changes between neighbours.
     majority_share = np.bincount(labels).max() / len(labels)

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from flobc.learning.data.cells import map_columns
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.number_forms import Numbers, parse_numbers
 from flobc.learning.task_api.task import Indices
@@ -21,6 +22,7 @@ _LAST_ROWS = 3
 _FEWEST_TERMS = 3
 """Fewer numbers often add up by chance."""
 _FEWEST_ROWS = 10
+_PROBED_ROWS = 1000
 _ROUNDING = 1e-3
 
 
@@ -42,12 +44,12 @@ def drop_summaries(table: Table) -> Table:
     cells = {row: {name: column[row : row + 1][0] for name, column in table.columns.items()} for row in edges}
     is_example[[row for row in edges if _is_named(table, cells[row])]] = False
 
+    names = [
+        name for name in table.columns if not np.isnan(parse_numbers([cells[row][name] for row in edges], ",")).all()
+    ]
+    columns = map_columns(lambda name: table.columns[name].numbers, names, len(table))
     for row in edges:
-        others = is_example & (np.arange(len(table)) != row)
-        has_number = ~np.isnan(parse_numbers(cells[row].values(), ","))
-        columns = (
-            column.numbers for column, is_read in zip(table.columns.values(), has_number, strict=True) if is_read
-        )
+        others = np.flatnonzero(is_example & (np.arange(len(table)) != row))
         is_example[row] &= not any(_is_sum(numbers[row], numbers, others, excess=2) for numbers in columns)
 
     if is_example.all():
@@ -75,14 +77,14 @@ def _find_subtotals(table: Table) -> list[int]:
         if _SUMMARY.fullmatch(first_column[row]):
             start = subtotals[-1] + 1
             columns = (cells.numbers for cells in table.columns.values())
-            if any(_is_sum(numbers[row], numbers, slice(start, row), excess=1.5) for numbers in columns):
+            if any(_is_sum(numbers[row], numbers, np.arange(start, row), excess=1.5) for numbers in columns):
                 subtotals.append(row)
     return subtotals[1:]
 
 
-def _is_sum(total: float, numbers: Numbers, rows: Indices | slice, excess: float) -> bool:
+def _is_sum(total: float, numbers: Numbers, rows: Indices, excess: float) -> bool:
     """Return whether ``total`` is the sum of these rows, and more than ``excess`` times as large as each."""
-    if not abs(total) > excess * np.nanmax(np.abs(numbers[rows][:_FEWEST_ROWS]), initial=0):  # spares most of the work
+    if not abs(total) > excess * np.nanmax(np.abs(numbers[rows[:_PROBED_ROWS]]), initial=0):  # spares most of the work
         return False
     terms = np.nan_to_num(numbers[rows])
     is_large = np.count_nonzero(terms) >= _FEWEST_TERMS and abs(total) > excess * np.abs(terms).max()

@@ -74,9 +74,10 @@ def select_cohort(
     Returns:
         The cohort, and the reason for each excluded column by its name.
     """
-    eligible_table, eligible_rows = select_eligible(whole, options.where, outcome_schema)
+    eligible_table, rows = select_eligible(whole, options.where, outcome_schema)
+    eligible_rows = np.array(rows)
     table, labelled_rows = drop_unlabelled(eligible_table, outcome_schema.label, outcome_schema.time)
-    included_rows = np.array(eligible_rows)[labelled_rows]
+    included_rows = eligible_rows[labelled_rows]
 
     all_groups = find_groups(whole, options.partition_by)
     if all_groups is None and by_file:
@@ -89,7 +90,7 @@ def select_cohort(
         whole=whole,
         all_groups=all_groups,
         eligible_table=eligible_table,
-        eligible_rows=np.array(eligible_rows),
+        eligible_rows=eligible_rows,
         table=table,
         included_rows=included_rows,
         labels=labels,

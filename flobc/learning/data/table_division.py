@@ -94,7 +94,8 @@ def find_persons(table: Table, column: str, contents: Sequence[str], *, is_named
         numbers = number_persons(table, column) if is_named else number_ids(table, column)
 
     copies = _number_copies(table, contents)
-    return TablePersons(table, column, join_persons(numbers, copies), len(table) - int(copies.max()) - 1)
+    num_copies = len(table) - int(copies.max()) - 1
+    return TablePersons(table, column, join_persons(numbers, copies) if num_copies else numbers, num_copies)
 
 
 def _number_copies(table: Table, contents: Sequence[str]) -> Indices:
@@ -114,14 +115,14 @@ def _number_equal_rows(columns: Sequence[Cells]) -> Indices:
         numbers[rows] = np.where(sizes[groups] > 1, groups, -1 - rows)
         rows = rows[sizes[groups] > 1]
         if not len(rows):
-            break
+            return np.arange(len(numbers))
     return renumber(numbers)
 
 
 def _identify(cells: Cells) -> npt.NDArray[np.float64]:
     """Return a number for each cell that equal ones share, also as ``7.0`` and ``7,00`` or in other capitals."""
     numbers = cells.numbers.copy()
-    numbers[np.isnan(numbers)] = 2 * LARGEST * (1.0 + cells.words.translate(str.casefold).codes)
+    numbers[cells.word_rows] = 2 * LARGEST * (1.0 + cells.words.translate(str.casefold).codes)
     return numbers
 
 
@@ -207,7 +208,7 @@ def _compute_row_keys(table: Table, contents: Sequence[str]) -> list[str]:
 
 
 def _require_enough(persons: TablePersons, given: Names | None) -> None:
-    num_free = len(np.unique(persons.numbers if given is None else persons.numbers[given == "train"]))
+    num_free = np.count_nonzero(np.bincount(persons.numbers if given is None else persons.numbers[given == "train"]))
     if persons.column and int(num_free * HELD_BACK_SHARE) == 0:  # validation and test would be empty
         raise DataError(
             f"The column {persons.column!r} of {persons.table.name} has {num_free} different values to divide, too "

@@ -16,7 +16,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError
-from flobc.learning.data.cells import Cells
+from flobc.learning.data.cells import Cells, map_columns
 from flobc.learning.data.column_encoding import (
     CODES,
     FREE_TEXT,
@@ -394,7 +394,7 @@ def _mark_unlabelled(table: Table, label: Label) -> npt.NDArray[np.bool_]:
     cells = table.columns[label.name]
     is_declared = mark_declared_missing(label.column, table)
     is_text = np.isnan(cells.numbers)
-    texts = cells.select(np.flatnonzero(is_text & ~is_declared)).values
+    texts = (cells.select(np.flatnonzero(is_text & ~is_declared)) if label.missing else cells.words).values
 
     is_number = not is_text.all() and all(text.lower() in NO_NUMBER or LIMIT.match(text) for text in texts)
     missing_words = NO_NUMBER if is_number or label.limits else UNKNOWN  # "none" can be a class, but not a number
@@ -464,7 +464,7 @@ def recognise_label(table: Table, name: str, *, is_partial: bool = False) -> Lab
     """
     cells = table.columns[name]
     numbers = cells.numbers
-    if not np.isnan(numbers).any() and len(np.unique(numbers)) > _MAX_NUMBERED_CLASSES:
+    if not len(cells.word_rows) and len(cells.distinct_numbers[0]) > _MAX_NUMBERED_CLASSES:
         return Label(name)
 
     class_counts = _name_classes(cells).count_values()
@@ -507,12 +507,11 @@ def describe_numbers_as_classes(table: Table, label: Label) -> list[str]:
 
 def _find_texts_among_numbers(cells: Cells) -> list[int]:
     """Return the rows with a text, if the other cells are too many different numbers for classes, or not whole."""
-    numbers = cells.numbers
-    values = np.unique(numbers[~np.isnan(numbers)])
+    values, _ = cells.distinct_numbers
     most_classes = _PER_CLASS if (values % 1).any() else _MAX_NUMBERED_CLASSES
     if len(values) <= most_classes:
         return []
-    return list(np.flatnonzero(np.isnan(numbers))[cells.words.map(lambda cell: cell.lower() not in NO_NUMBER, bool)])
+    return list(cells.word_rows[cells.words.map(lambda cell: cell.lower() not in NO_NUMBER, bool)])
 
 
 def _name_classes(cells: Cells) -> Cells:
@@ -526,9 +525,11 @@ def _name_classes(cells: Cells) -> Cells:
 def recognise_columns(table: Table, label: str, unused: Mapping[str, str]) -> tuple[Column, ...]:
     """Return what each column holds, except the label. ``unused`` has columns not to learn from, with the reasons."""
     names = [name for name in table.columns if name != label]
-    return tuple(
-        Column(name, "unused", why=unused[name]) if name in unused else recognise(table, name) for name in names
-    )
+
+    def recognise_column(name: str) -> Column:
+        return Column(name, "unused", why=unused[name]) if name in unused else recognise(table, name)
+
+    return tuple(map_columns(recognise_column, names, len(table)))
 
 
 def choose_text_column(table: Table, label: str, unused: Mapping[str, str], text: str) -> tuple[Column, ...]:
@@ -575,7 +576,7 @@ def fit_encoding(label: Label, columns: Sequence[Column], training: Table) -> Ta
     Raises:
         DataError: There is no column to learn from.
     """
-    fitted_columns = tuple(fit(column, training) for column in columns)
+    fitted_columns = tuple(map_columns(lambda column: fit(column, training), columns, len(training)))
     if not TableEncoding(label, fitted_columns).inputs:
         reasons = ", ".join(f"{column.name!r} ({column.why})" for column in fitted_columns[:10])
         has_text = any(column.why == FREE_TEXT for column in fitted_columns)

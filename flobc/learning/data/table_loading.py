@@ -151,7 +151,10 @@ def load_table(
     known_parts = {} if options.is_draft else record_parts(persons, contents, division.rows)  # a draft trains nothing
     if options.division.divides_rows:
         division = _omit_trained_persons(division, persons.numbers)
-    parts = [schema.encode_examples(cohort.table.select(rows)) for rows in division.rows]
+    encoded_rows = [rows[:0] for rows in division.rows] if options.is_draft else division.rows
+    parts = [schema.encode_examples(cohort.table.select(rows)) for rows in encoded_rows]
+    if options.is_draft and schema.time is not None:
+        schema.encode_outcomes(cohort.table)  # refuses negative times
 
     notes = _list_table_notes(cohort, exact_schema, schema, division, options.where)
     site_warnings = _describe_emptied_groups(cohort.all_groups, cohort.groups, options.label)
@@ -159,7 +162,7 @@ def load_table(
         cohort = _rename_small_groups(cohort, persons.numbers)
 
     return LoadedData(
-        splits=build_splits(parts, division.rows, cohort.groups),
+        splits=build_splits(parts, encoded_rows, cohort.groups),
         encoding=schema.to_json(),
         notes=tuple(notes),
         warnings=(*whole.warnings, *grouping_warnings, *division.warnings, *schema_warnings, *site_warnings),
@@ -445,7 +448,7 @@ def _divide_table(
         rows = list(map(shuffle_for_survival, rows))
 
     if persons.column:
-        num_train, num_validation, num_test = (len(np.unique(persons.numbers[part])) for part in rows)
+        num_train, num_validation, num_test = (np.count_nonzero(np.bincount(persons.numbers[part])) for part in rows)
         sizes = f"{num_train} in training, {num_validation} in validation, {num_test} in the test"
         notes.append(f"each {persons.column} is in one part: {sizes}")
     if persons.linked_by:

@@ -22,6 +22,8 @@ from flobc.learning.task_api.task import Indices
 from flobc.text.did_you_mean import suggest
 
 _DATE = re.compile(r"\d{4}[-/]\d|\d\d?[./]\d\d?[./]\d{4}")
+_UNCOUNTED_DATE = re.compile(r"\d{4}-?W|\d{8}|\d\d?-?[A-Za-z]{3}-?\d{4}")
+"""Such dates count only by their column's name. Otherwise existing systems would derive another encoding."""
 _TIME_NAME = re.compile(r"(?<![a-z])(date|datetime|time|timestamp|ts|epoch|year|quarter|month|week|day|hour)(?![a-z])")
 _MONTH_FORMATS = {"%Y-%m": r"\d{4}-\d\d?", "%m.%Y": r"\d\d?\.(19|20)\d\d", "%m/%Y": r"\d\d?/\d{4}"}
 _FEWEST_ROWS = 50
@@ -216,7 +218,7 @@ def _orders_rows(table: Table, name: str, labels: npt.NDArray[Any]) -> bool:
 
 
 def _is_date(cell: str) -> bool:
-    return _DATE.match(cell) is not None or (not cell[:8].isdecimal() and looks_like_date(cell))
+    return _DATE.match(cell) is not None or (not _UNCOUNTED_DATE.match(cell) and looks_like_date(cell))
 
 
 def _is_sorted(values: npt.NDArray[Any]) -> bool:

@@ -170,7 +170,7 @@ def test_invalid_gap_is_placed(tmp_path):
         ("a,label\n1,\n", "has '' in column 'label'"),
         ("a,label\nnan,1\n", "not finite"),
         ("a,label\n1,inf\n", "not finite"),
-        (b"a,label\n\xff\xfe,1\n", "Cannot read"),
+        (b"a,label\n\xff\xfe,1\n", "Line 2 of .* in column 'a', not a number"),
         ("a,label\n" + "x" * 200_000 + ",1\n", "Line 2 of .* has more than 131072 bytes in column 'a'"),
     ],
 )

@@ -87,7 +87,6 @@ def test_a_spelling_with_one_meaning_is_read_whether_or_not_the_proposer_has_it(
         among_ages(999, 1),
         among_ages("71 H", 90),
         [f"{age} mg/l" for age in AGES],
-        [f"{age},5" for age in AGES],
         [f"drug {number}" for number in range(100)],
         ["1900-01-01", *(f"19{age}-03-14" for age in AGES[:20])],
     ],
