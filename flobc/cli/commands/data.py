@@ -40,8 +40,6 @@ from flobc.learning.data.table_encoding import TableEncoding, read_encoding
 from flobc.learning.data.table_splitting import split_table
 from flobc.learning.data.task_uri import CHAT_FILE
 from flobc.learning.task_api.task import DataSource, Examples
-from flobc.learning.tasks.registry import get_workload
-from flobc.preparation.data_shards import require_rows
 
 
 @click.group(cls=Group)
@@ -226,6 +224,9 @@ def read_source(source: str, label: str, data_dir: Path | None) -> Examples:
         DataError: If the data cannot be read.
         UsageError: If ``source`` is neither a file nor a task.
     """
+    from flobc.learning.tasks.registry import get_workload  # noqa: PLC0415 - the other commands start faster without
+    from flobc.preparation.data_shards import require_rows  # noqa: PLC0415
+
     path = expand_path(source)
     if path.suffix == ".npz" or path.exists():
         return read_examples(path, label)

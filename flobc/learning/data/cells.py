@@ -5,7 +5,6 @@ dates are parsed once for each file, in its own form, and from all its rows, so 
 read. Python sees only distinct texts, and none at all in a column of plain numbers.
 """
 
-import unicodedata
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -264,13 +263,19 @@ class Cells(Sequence[str]):
         cells.distinct = values, places[self.codes]
         return cells
 
-    def with_files(self, change: Callable[[FileCells], FileCells]) -> Cells:
-        """Return the same rows of changed files."""
-        return Cells([change(file) for file in self.files], self._rows)
+    def rewrite(self, function: Callable[[str], str]) -> Cells:
+        """Like :meth:`translate`, but each cell keeps the form of its file."""
+        files = [Cells.from_texts(Cells([file]).map(function).tolist(), file.form).files[0] for file in self.files]
+        return Cells(files, self._rows)
 
     def with_decimal(self, sign: str) -> Cells:
         """Return the same cells, with the decimal sign that a schema gives to unclear ones."""
-        return self.with_files(lambda file: FileCells(file.texts, replace(file.form, declared=sign)))
+        return Cells([FileCells(file.texts, replace(file.form, declared=sign)) for file in self.files], self._rows)
+
+    def is_ascii(self) -> bool:
+        """Return whether the files of these cells have only ASCII in this column."""
+        compute = import_arrow().compute
+        return all(compute.all(compute.string_is_ascii(file.texts)).as_py() for file in self.files)
 
     def search(self, pattern: str) -> npt.NDArray[np.bool_]:
         """Return which cells contain a regular expression of RE2, in any letter case."""
@@ -298,13 +303,7 @@ class Cells(Sequence[str]):
 
 def _find_distinct(texts: Any) -> tuple[list[str], Indices]:
     encoded = texts.dictionary_encode().combine_chunks()
-    values = list(map(str.strip, encoded.dictionary.to_pylist()))
-
-    # An accent is one character or two. Texts change only if both spellings occur, because digests depend on them.
-    if not "".join(values).isascii():
-        composed = [unicodedata.normalize("NFC", value) for value in values]
-        values = composed if len(set(composed)) < len(set(values)) else values
-    values, places = _merge_equal(values)
+    values, places = _merge_equal(list(map(str.strip, encoded.dictionary.to_pylist())))
     return values, places[encoded.indices.to_numpy()]
 
 

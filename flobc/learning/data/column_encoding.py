@@ -25,7 +25,7 @@ import numpy.typing as npt
 from flobc.errors import DataError
 from flobc.learning.data.cells import Cells
 from flobc.learning.data.csv_tables import Table, is_row_number_column
-from flobc.learning.data.date_forms import ISO, UnclearDates, looks_like_date, name_form, parse_dates
+from flobc.learning.data.date_forms import ISO, UnclearDates, are_dates, name_form, parse_dates
 from flobc.learning.data.export_conventions import (
     CODE_NAME,
     LIMIT,
@@ -177,7 +177,7 @@ def recognise_kind(table: Table, name: str) -> Column:
     filled_cells = [cell for cell in cells.values if cell.lower() not in NO_NUMBER]
     if filled_cells and all(map(_HOURS.fullmatch, filled_cells)):
         return Column(name, "number", format=HOURS)
-    if filled_cells and all(map(looks_like_date, filled_cells)):
+    if are_dates(filled_cells):
         try:
             column = Column(name, "date", format=name_form(filled_cells))
         except UnclearDates as error:

@@ -11,9 +11,13 @@ from functools import lru_cache
 
 import numpy as np
 
-from flobc.learning.data.number_forms import Numbers
+from flobc.learning.data.number_forms import Numbers, parse_numbers
 
 ISO = "iso"
+SERIAL_DAYS = (36_526, 54_789)
+"""The years 2000 to 2049 as spreadsheets count days. Lower numbers may be days since 1960 or 1970 instead."""
+_SERIAL_1970 = 25_569
+_SERIAL = re.compile(r"\d{5}([.,]\d+)?")
 _DAY_S = 86_400.0
 _DATE = re.compile(
     r"(?P<day>(?P<first>\d\d?)(?P<sign>[./-]) ?(?P<second>\d\d?)(?P=sign) ?\d{4}"
@@ -43,6 +47,10 @@ def read_dates(cells: Sequence[str], form: str) -> Numbers:
         UnclearDates: The file has its own form, and does not show whether the day or the month comes first.
     """
     declared = parse_dates(cells, form)
+    if np.isnan(declared).all() and any(map(_SERIAL.fullmatch, cells)):
+        serials = parse_numbers(cells, ",")
+        return np.where((serials >= SERIAL_DAYS[0]) & (serials <= SERIAL_DAYS[1]), serials - _SERIAL_1970, np.nan)
+
     other_cells = [cell for cell, day in zip(cells, declared.tolist(), strict=True) if np.isnan(day)]
     if not any(map(_DATE.fullmatch, other_cells)) and np.isnan(parse_dates(other_cells, ISO)).all():
         return declared
@@ -58,6 +66,12 @@ def read_dates(cells: Sequence[str], form: str) -> Numbers:
 def looks_like_date(cell: str) -> bool:
     """Return whether a cell may be a date in any form."""
     return _DATE.fullmatch(cell) is not None or not np.isnan(parse_dates([cell], ISO)[0])
+
+
+def are_dates(cells: Sequence[str]) -> bool:
+    """Return whether all cells may be dates. A spreadsheet's numbers of days count only beside other dates."""
+    written = [cell for cell in cells if not _SERIAL.fullmatch(cell)]
+    return bool(written) and all(map(looks_like_date, written))
 
 
 def name_form(cells: Sequence[str]) -> str:

@@ -225,13 +225,16 @@ def _is_usual_code(word: str) -> bool:
     return is_usual_missing_code(word) or UNDETECTED.fullmatch(word) is not None
 
 
-def require_frequent_classes(name: str, rare: Sequence[str], min_patients: int = FEWEST_PERSONS) -> None:
+def require_frequent_classes(
+    name: str, rare: Sequence[str], min_patients: int = FEWEST_PERSONS, column: str = ""
+) -> None:
     """Check that no class is rare. It cannot be left out, because its examples need it.
 
     Args:
         name: The name of the data, for the message.
         rare: The classes that too few persons have.
         min_patients: The threshold with which they were found, for the message.
+        column: The label of a table, for the message.
 
     Raises:
         DataError: There is such a class.
@@ -239,7 +242,7 @@ def require_frequent_classes(name: str, rare: Sequence[str], min_patients: int =
     if rare:
         raise DataError(
             f"Fewer than {min_patients} persons in {name} have the class {_join([repr(each) for each in rare])}, so "
-            "the list of classes would reveal them; merge or remove such classes."
+            f"the list of classes would reveal them; merge or remove such classes{column and f' in column {column!r}'}."
         )
 
 

@@ -6,8 +6,10 @@ from collections.abc import Iterator, Sequence
 import numpy as np
 
 from flobc.errors import DataError
+from flobc.learning.data.cells import Cells
 from flobc.learning.data.column_encoding import (
     FREE_TEXT,
+    IDENTIFIER,
     MAX_VALUES,
     Column,
     describe_unclear_number,
@@ -16,6 +18,7 @@ from flobc.learning.data.column_encoding import (
     read_categories,
 )
 from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.date_forms import SERIAL_DAYS, looks_like_date
 from flobc.learning.data.export_conventions import MISSING, UNKNOWN
 from flobc.learning.data.table_encoding import TableEncoding, describe_numbers_as_classes
 
@@ -59,7 +62,7 @@ def list_questions(whole: Table, included: Table, guessed: TableEncoding) -> lis
 
     for column in guessed.columns:
         questions += _ask_about_codes(column, whole, [text for text, _ in list_declared_limits(column)])
-        if column.kind == "category" or column.why == FREE_TEXT:
+        if column.kind == "category" or column.why == FREE_TEXT or _is_date_taken_for_id(column, included):
             questions += _ask_about_texts(column, included)
     return questions
 
@@ -76,6 +79,30 @@ def require_no_questions(questions: Sequence[str]) -> None:
             f"{' '.join(questions[:_SHOWN])}{more} Correct the table, or write the guesses to a file with flobc data "
             "describe --out FILE, check them, and give --schema FILE (`flobc docs data-dictionary`)."
         )
+
+
+def describe_serial_dates(table: Table, guessed: TableEncoding) -> list[str]:
+    """Return a warning for each column of numbers that may be dates, as spreadsheets count them."""
+    numbers = {
+        each.name: table.columns[each.name].distinct_numbers[0] for each in guessed.columns if each.kind == "number"
+    }
+    return [
+        f"The column {name!r} of {table.name} has numbers such as {values[0]:g}, which may be a spreadsheet's dates; if "
+        'so, give it the "kind" "date" in the schema.'
+        for name, values in numbers.items()
+        if len(values) >= _FEWEST_QUANTITIES and SERIAL_DAYS[0] <= values[0] and values[-1] <= SERIAL_DAYS[1]
+    ]
+
+
+def _is_date_taken_for_id(column: Column, table: Table) -> bool:
+    """Return whether an id has dates in only some files, so that the others may have them in an unknown form."""
+    if column.why != IDENTIFIER:
+        return False
+    files = table.columns[column.name].files
+    return (
+        len({any(not cell.isdecimal() and looks_like_date(cell) for cell in Cells([file])[:_SHOWN]) for file in files})
+        > 1
+    )
 
 
 def _ask_about_codes(column: Column, table: Table, limits: Sequence[str]) -> Iterator[str]:

@@ -18,6 +18,7 @@ _WORDS = (
     r"|summa|soma|razem|итого|всего|合计|合計|总计|average|avg|mean|mittelwert|durchschnitt|moyenne"
 )
 _SUMMARY = re.compile(rf"(.* )?({_WORDS})([ :(].*)?", re.IGNORECASE)
+_ONLY_SUMMARY = re.compile(rf"(grand |overall )?({_WORDS}) ?:?", re.IGNORECASE)
 _LAST_ROWS = 3
 _FEWEST_TERMS = 3
 """Fewer numbers often add up by chance."""
@@ -33,7 +34,8 @@ def drop_summaries(table: Table) -> Table:
 
     - The first or one of the last rows, with a number that is the sum of its column and far above all its terms.
     - Such a row that begins with a word such as "Total", if no other row has that cell and it has empty ones.
-    - Any row that has such a word in the first column, and the sum of the rows since the last summary.
+    - Any row that has such a word in the first column, an empty cell below a filled one, and the sum of the rows since
+      the last summary.
     """
     if len(table) < _FEWEST_ROWS:
         return table
@@ -62,7 +64,7 @@ def drop_summaries(table: Table) -> Table:
 
 def _is_named(table: Table, cells: dict[str, str]) -> bool:
     name, cell = next(((name, cell) for name, cell in cells.items() if cell), ("", ""))
-    is_summary = _SUMMARY.fullmatch(cell) is not None and len(cell.split()) <= 3 and "" in cells.values()
+    is_summary = _ONLY_SUMMARY.fullmatch(cell) is not None and "" in cells.values()
     return is_summary and table.columns[name].count_values()[cell] == 1
 
 
@@ -74,7 +76,8 @@ def _find_subtotals(table: Table) -> list[int]:
 
     subtotals = [-1]
     for row in np.flatnonzero(is_named).tolist():
-        if _SUMMARY.fullmatch(first_column[row]):
+        pairs = (list(cells[row - 1 : row + 1]) for cells in table.columns.values())
+        if row and _SUMMARY.fullmatch(first_column[row]) and any(above and not cell for above, cell in pairs):
             start = subtotals[-1] + 1
             columns = (cells.numbers for cells in table.columns.values())
             if any(_is_sum(numbers[row], numbers, np.arange(start, row), excess=1.5) for numbers in columns):

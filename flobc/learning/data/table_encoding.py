@@ -255,8 +255,9 @@ def read_encoding(data: Any, name: str) -> TableEncoding:
         _validate_dictionary(label, columns)
         return TableEncoding(label.with_event(label.event), columns, data.get("split_by", ""))
     except (KeyError, TypeError, ValueError, AttributeError, OverflowError) as error:
+        cause = f"an entry {error} is missing" if isinstance(error, KeyError) else error
         raise DataError(
-            f"{name} is not an encoding of a table ({error}); write one with: flobc data describe"
+            f"{name} is not an encoding of a table ({cause}); write one with: flobc data describe"
         ) from error
 
 

@@ -5,12 +5,13 @@ import unicodedata
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import numpy as np
 
 from flobc.errors import DataError
-from flobc.learning.data.cells import Cells, FileCells
+from flobc.learning.data.cells import Cells
 from flobc.learning.data.column_encoding import Column, describe_unclear_number
 from flobc.learning.data.csv_tables import Table, join_tables
 from flobc.learning.data.parquet_and_arrow import read_any_table
@@ -20,7 +21,11 @@ from flobc.learning.data.workbooks import WORKBOOKS
 
 
 def read_files(
-    name: str, files: Sequence[Path], schema: TableEncoding | None = None, named: Iterable[str] = ()
+    name: str,
+    files: Sequence[Path],
+    schema: TableEncoding | None = None,
+    named: Iterable[str] = (),
+    dropped: Sequence[str] = (),
 ) -> Table:
     """Return the rows of all files as one table.
 
@@ -29,12 +34,13 @@ def read_files(
         files: Tables of any kind.
         schema: The encoding that says how their columns are called and read, if there is one.
         named: The names of further columns that the user has given, such as the label.
+        dropped: The names of columns that the model does not get. They are empty in the files that lack them.
 
     Raises:
         DataError: A file is damaged, or lacks a column that the others have and that is needed.
     """
     needed = list(filter(None, named))
-    tables = [apply_schema(read_any_table(file), schema, needed) for file in files]
+    tables = [apply_schema(read_any_table(file), schema, [*needed, *dropped]) for file in files]
     if schema is not None:
         needed += [schema.label.name, *schema.inputs, schema.group_by, schema.split_by]
         needed += [schema.time.name] if schema.time else []
@@ -46,10 +52,14 @@ def read_files(
     ]
 
     tables, warnings = _drop_other_workbooks(tables)
+    for column in dropped:
+        if not names_persons(column) and any(column in table.columns for table in tables):
+            tables = [table if column in table.columns else _add_empty(table, column) for table in tables]
     shared, extra_warnings = _choose_columns(tables, needed, has_schema=schema is not None)
     tables = [replace(table, columns={column: table.columns[column] for column in shared}) for table in tables]
     table = join_tables(name, tables)
-    return replace(table, warnings=(*table.warnings, *warnings, *extra_warnings))
+    columns = {column: _agree_on_accents(cells) for column, cells in table.columns.items()}
+    return replace(table, columns=columns, warnings=(*table.warnings, *warnings, *extra_warnings))
 
 
 def apply_schema(table: Table, schema: TableEncoding | None, named: Iterable[str] = ()) -> Table:
@@ -73,7 +83,7 @@ def apply_schema(table: Table, schema: TableEncoding | None, named: Iterable[str
 
 def _fold(name: str) -> str:
     """Return one spelling for ``Blood Pressure`` and ``blood_pressure``."""
-    return re.sub(r"[\s_]+", " ", unicodedata.normalize("NFKC", name).casefold())
+    return re.sub(r"[\s_]+", " ", unicodedata.normalize("NFKC", name).casefold()).strip()
 
 
 def choose_spellings(names: Iterable[str], preferred: Sequence[str] = ()) -> dict[str, str]:
@@ -109,6 +119,10 @@ def _drop_other_workbooks(tables: Sequence[Table]) -> tuple[list[Table], list[st
     return [table for table in tables if table.name not in others], warnings
 
 
+def _add_empty(table: Table, name: str) -> Table:
+    return replace(table, columns={**table.columns, name: Cells.from_texts([""] * len(table))})
+
+
 def _choose_columns(tables: Sequence[Table], needed: Sequence[str], *, has_schema: bool) -> tuple[list[str], list[str]]:
     """Return the columns that all tables have, and a warning about the others.
 
@@ -131,10 +145,11 @@ def _choose_columns(tables: Sequence[Table], needed: Sequence[str], *, has_schem
             own = [repr(other) for other in table.columns if other in extras and other not in owner.columns]
             is_expected = not has_schema and (own or 2 * counts[column] > len(tables))
             if column in needed or names_persons(column) or is_expected:
-                instead = f" If it is called {' or '.join(own[:3])} there, list" if own else " List"
+                instead = f"If it is called {' or '.join(own[:3])} there" if own else "If it has another name there"
+                is_optional = column not in needed and not names_persons(column)
                 raise DataError(
-                    f"{table.name} has no column {column!r}, but {owner.name} has.{instead} its other name in the "
-                    'schema under "aliases", or make it "unused" there (`flobc docs data-dictionary`).'
+                    f"{table.name} has no column {column!r}, but {owner.name} has. {instead}, list that name in the "
+                    f'schema under "aliases" (`flobc docs data-dictionary`){"; or --drop it" if is_optional else ""}.'
                 )
 
     shown = ", ".join(f"{column!r} of {table.name}" for column, table in list(extras.items())[:10])
@@ -144,17 +159,22 @@ def _choose_columns(tables: Sequence[Table], needed: Sequence[str], *, has_schem
 
 def _map_codes(column: Column, cells: Cells) -> Cells:
     """Return the cells with the values that their codes stand for, and with the schema's spelling of accents."""
-    values = {unicodedata.normalize(form, value): value for value in column.values for form in ("NFC", "NFD")}
-    codes = values | {value: value for value in column.values} | dict(column.codes)
-    if all(code == value for code, value in codes.items() if not code.isascii()) and not column.codes:
+    codes = {unicodedata.normalize(form, value): value for value in column.values for form in ("NFC", "NFD")}
+    codes |= {value: value for value in column.values} | dict(column.codes)
+
+    def read(cell: str) -> str:
+        whole = re.sub(r"[.,]0+$", "", cell)  # a program writes 1.0 for the code 1 if any cell of the column is missing
+        return codes.get(cell, codes[whole] if whole in dict(column.codes) else cell)
+
+    return cells if all(read(cell) == cell for cell in cells.values) else cells.rewrite(read)
+
+
+def _agree_on_accents(cells: Cells) -> Cells:
+    """Return the cells with one spelling of accents, if they have two. Digests depend on a single one, so it stays."""
+    compose = partial(unicodedata.normalize, "NFC")
+    if cells.is_ascii() or len(set(map(compose, cells.values))) == len(cells.values):
         return cells
-
-    def translate(file: FileCells) -> FileCells:
-        # A program writes 1.0 for the code 1 if any cell of the column is missing.
-        texts = Cells([file]).map(lambda cell: codes.get(cell, codes.get(re.sub(r"[.,]0+$", "", cell), cell)))
-        return Cells.from_texts(texts.tolist(), file.form).files[0]
-
-    return cells.with_files(translate)
+    return cells.rewrite(compose)
 
 
 def _settle_decimal(column: Column, table: Table) -> Cells:

@@ -33,7 +33,7 @@ from flobc.learning.data.division import (
     Names,
 )
 from flobc.learning.data.eligibility import guess_compared_columns, select_eligible
-from flobc.learning.data.guess_checks import list_questions, require_no_questions
+from flobc.learning.data.guess_checks import describe_serial_dates, list_questions, require_no_questions
 from flobc.learning.data.linked_ids import link_persons
 from flobc.learning.data.loaded_data import DataOptions, LoadedData, TableRows, build_splits
 from flobc.learning.data.repeated_ids import (
@@ -77,7 +77,8 @@ from flobc.text.did_you_mean import suggest
 
 def load_table_files(path: Path, files: Sequence[Path], data_options: DataOptions) -> LoadedData:
     """Load one table, or a folder of tables. These are sites, unless their names say which part each is."""
-    table = read_files(path.name, files, find_schema(path.name, data_options), data_options.list_columns())
+    dropped = [name.strip() for item in data_options.drop for name in (item, *item.split(","))]
+    table = read_files(path.name, files, find_schema(path.name, data_options), data_options.list_columns(), dropped)
     if path.is_file():
         return load_table(table, data_options)
 
@@ -246,7 +247,8 @@ def _protect_schema(
         train: Their indices in the cohort.
     """
     table = persons.table
-    require_frequent_classes(table.name, list_rare_classes(exact, Persons(table, exact, numbers=persons.numbers)))
+    rare_classes = list_rare_classes(exact, Persons(table, exact, numbers=persons.numbers))
+    require_frequent_classes(table.name, rare_classes, column=exact.label.name)
     protected = protect_columns(exact, Persons(training, exact, numbers=persons.numbers[train]))
 
     listed = {column.name for column in edited.columns if column.kind == "category" and column.values} if edited else ()
@@ -330,7 +332,7 @@ def _guess_schema(
     questions = list_questions(cohort.whole, table, schema)
     if not options.is_draft:
         require_no_questions(questions)
-    return schema, questions + compare_files(table, schema, cohort.labels)
+    return schema, questions + describe_serial_dates(table, schema) + compare_files(table, schema, cohort.labels)
 
 
 def _apply_schema(
