@@ -243,7 +243,7 @@ def switch(on: object, off: object) -> ValueType:
     return ValueType(
         "true|false",
         "true or false",
-        parse=lambda raw_text: values[SWITCH_WORDS.index(raw_text)],
+        parse=lambda raw_text: values[SWITCH_WORDS.index(raw_text.lower())],
         show=lambda value: SWITCH_WORDS[values.index(value)],
         choices=SWITCH_WORDS,
     )

@@ -101,6 +101,8 @@ def parse_document(
         mark = getattr(error, "problem_mark", None)
         line = 1 if mark is None else mark.line + 1
         problem = getattr(error, "problem", None) or " ".join(str(error).split())
+        if (position := text.find("\u00a0")) >= 0:
+            problem = f"{problem}, and line {text.count('\n', 0, position) + 1} has a no-break space"
         raise UsageError(f"{name}:{line}: the {what} is not valid YAML: {problem}; fix it there.") from error
     except RecursionError as error:
         raise UsageError(f"{name}:1: the {what} is nested too deeply; use fewer levels.") from error

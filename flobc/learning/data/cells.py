@@ -74,7 +74,7 @@ class FileCells:
         if self._plain_numbers is not None:
             return self._plain_numbers[0]
         values, codes = self.distinct
-        return np.array([self.parse(value) for value in values], np.float64)[codes]
+        return np.array(list(map(self.parse, values)), np.float64)[codes]
 
     @cached_property
     def bounds(self) -> Numbers:
@@ -86,7 +86,11 @@ class FileCells:
 
     def parse(self, text: str) -> float:
         """Return the number that a text would be in this column, or NaN."""
-        return parse_number(text, self.form.signs[:: -1 if self.decimal[0] == "," else 1])
+        return parse_number(text, self._signs)
+
+    @cached_property
+    def _signs(self) -> str:
+        return self.form.signs[:: -1 if self.decimal[0] == "," else 1]
 
     def read_days(self, form: str) -> Numbers:
         """Return the date in each cell, as :func:`read_dates` reads it."""
@@ -100,16 +104,18 @@ class FileCells:
         """The numbers and their decimal sign, if pyarrow can read all cells and the first ones settle that sign."""
         arrow = import_arrow()
         head = self.texts.slice(0, _PROBED_ROWS).to_pylist()
-        # Only where nothing but a point can be the decimal sign, the first cells need not show it.
-        signs = {"."} if self.form.signs == "." else find_shown_signs(head)
-        sign = min(signs, default="")
-        if len(signs) != 1 or np.isnan([parse_number(cell, sign) for cell in head if cell not in _USUAL_GAPS]).any():
+        sign = "," if "," in self.form.signs and any("," in cell for cell in head) else "."
+        if np.isnan([parse_number(cell, sign) for cell in head if cell not in _USUAL_GAPS]).any():
             return None
 
         texts = self.texts
-        if sign == ",":
-            if arrow.compute.any(arrow.compute.match_substring(texts, ".")).as_py():
+        if self.form.signs != ".":  # a point may then separate thousands, unless the first cells show otherwise
+            shown = find_shown_signs(head)
+            if sign == "," and shown != {","}:
                 return None
+            if shown != {"."} and arrow.compute.any(arrow.compute.match_substring(texts, ".")).as_py():
+                return None
+        if sign == ",":
             texts = arrow.compute.replace_substring(texts, ",", ".")
 
         with suppress(arrow.ArrowInvalid):

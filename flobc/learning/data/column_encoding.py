@@ -117,7 +117,7 @@ class Column:
 
     def to_unused(self, why: str) -> Column:
         """Return the column as one that the model does not get. It keeps its codes, because criteria may read it."""
-        return Column(self.name, "unused", why=why, missing=self.missing, limits=self.limits, aliases=self.aliases)
+        return replace(self, kind="unused", mean=0.0, scale=1.0, gaps=False, format="", values=(), why=why)
 
     def describe(self) -> str:
         """Return in words how the column is encoded."""

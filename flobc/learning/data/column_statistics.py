@@ -81,9 +81,7 @@ def compute_statistics(training: Table, encoding: TableEncoding) -> dict[str, An
     label = encoding.label
     persons = Persons(training, encoding)
 
-    label_summary = _summarise(
-        replace(label.column.to_unused(""), codes=label.codes) if label.classes else label.column, persons
-    )
+    label_summary = _summarise(label.column.to_unused("") if label.classes else label.column, persons)
     if label.event:
         label_summary["event"] = label.event
 

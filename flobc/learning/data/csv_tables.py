@@ -298,12 +298,12 @@ def _read_cells(path: Path, text: _Text, header: Sequence[str]) -> tuple[list[An
             pyarrow.csv.ParseOptions(
                 delimiter=text.delimiter, newlines_in_values=has_quotes, invalid_row_handler=skip_ragged
             ),
-            pyarrow.csv.ConvertOptions(column_types=dict.fromkeys(header, pyarrow.string())),
+            pyarrow.csv.ConvertOptions(column_types=dict.fromkeys(header, pyarrow.string()), check_utf8=False),
         )
     except pyarrow.ArrowException as error:
         _require_no_ragged(path, text, ragged_rows)
         raise DataError(
-            f"Cannot read {path} as a table ({error}); save it as CSV with UTF-8, and close each quotation mark."
+            f"Cannot read {path} as a table ({error}); check that each quotation mark is closed."
         ) from error
     _require_no_ragged(path, text, ragged_rows)
 

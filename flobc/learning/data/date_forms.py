@@ -93,6 +93,8 @@ def name_form(cells: Sequence[str]) -> str:
         return ISO
 
     first = matches[0]
+    if first[0][-1] in "mM":  # 12:00 AM would fit a format with the hours of a whole day
+        return ISO
     is_day_first = bool(first["sign"]) and _is_day_first(matches)
     has_month_name = any(map(str.isalpha, first["day"]))
     letters = iter("dHMS" if has_month_name else "dmHMS" if is_day_first else "mdHMS")

@@ -41,7 +41,7 @@ _DIGITS = 2
 _TOO_FEW = "too few persons share its values, or differ in them"
 _BY_ROWS = "Each row counts as one person; if a person has several, give --group-by."
 _SHOWN = 10
-_PROBED_ROWS = 4000
+_PROBED_ROWS = 1000
 
 
 class Persons:

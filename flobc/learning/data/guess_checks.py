@@ -81,17 +81,31 @@ def require_no_questions(questions: Sequence[str]) -> None:
         )
 
 
-def describe_serial_dates(table: Table, guessed: TableEncoding) -> list[str]:
-    """Return a warning for each column of numbers that may be dates, as spreadsheets count them."""
-    numbers = {
-        each.name: table.columns[each.name].distinct_numbers[0] for each in guessed.columns if each.kind == "number"
-    }
-    return [
-        f"The column {name!r} of {table.name} has numbers such as {values[0]:g}, which may be a spreadsheet's dates; if "
-        'so, give it the "kind" "date" in the schema.'
-        for name, values in numbers.items()
-        if len(values) >= _FEWEST_QUANTITIES and SERIAL_DAYS[0] <= values[0] and values[-1] <= SERIAL_DAYS[1]
-    ]
+def describe_possible_dates(table: Table, guessed: TableEncoding) -> Iterator[str]:
+    """Yield a warning for each column that may hold dates, but is not read as such."""
+    for column in guessed.columns:
+        cells = table.columns[column.name]
+        subject = f"The column {column.name!r} of {table.name}"
+        if column.kind == "number":
+            values, _ = cells.distinct_numbers
+            if len(values) >= _FEWEST_QUANTITIES and SERIAL_DAYS[0] <= values[0] and values[-1] <= SERIAL_DAYS[1]:
+                yield (
+                    f"{subject} has numbers such as {values[0]:g}, which may be a spreadsheet's dates; if so, give it "
+                    'the "kind" "date" in the schema.'
+                )
+        elif column.why == FREE_TEXT:
+            first_cells = cells[:_FEWEST_QUANTITIES].values
+            if 2 * sum(_is_written_date(cell) and not _QUANTITY.fullmatch(cell) for cell in first_cells) > len(
+                first_cells
+            ):
+                yield (
+                    f"{subject} is not used, because not all its cells are dates of one form; give it the "
+                    '"kind" "date" in the schema to find the others.'
+                )
+
+
+def _is_written_date(cell: str) -> bool:
+    return not cell.isdecimal() and looks_like_date(cell)
 
 
 def _is_date_taken_for_id(column: Column, table: Table) -> bool:
@@ -99,10 +113,7 @@ def _is_date_taken_for_id(column: Column, table: Table) -> bool:
     if column.why != IDENTIFIER:
         return False
     files = table.columns[column.name].files
-    return (
-        len({any(not cell.isdecimal() and looks_like_date(cell) for cell in Cells([file])[:_SHOWN]) for file in files})
-        > 1
-    )
+    return len({any(map(_is_written_date, Cells([file])[:_SHOWN])) for file in files}) > 1
 
 
 def _ask_about_codes(column: Column, table: Table, limits: Sequence[str]) -> Iterator[str]:

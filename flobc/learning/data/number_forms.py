@@ -83,7 +83,7 @@ def find_shown_signs(cells: Iterable[str]) -> frozenset[str]:
 def parse_number(cell: str, signs: str) -> float:
     """Return a cell's number with the first of the decimal ``signs`` that fits, or NaN. ``12 %`` and ``$5`` fit too."""
     text = cell.strip(_UNITS).replace("\u2212", "-")
-    if "_" in text:  # Python would read 1_000 as a number
+    if "_" in text or text[:1].isalpha():  # Python would read 1_000 as a number
         return np.nan
 
     for sign in signs:

@@ -74,9 +74,9 @@ def apply_schema(table: Table, schema: TableEncoding | None, named: Iterable[str
 
     cells = dict(table.columns)
     for column in columns:
-        if column.name in cells and column.kind in ("number", "time"):
+        if column.name in cells and (column.kind in ("number", "time") or column.decimal):
             cells[column.name] = _settle_decimal(column, table)
-        elif column.name in cells and column.kind == "category":
+        if column.name in cells and (column.codes or not "".join(column.values).isascii()):
             cells[column.name] = _map_codes(column, cells[column.name])
     return replace(table, columns=cells)
 

@@ -33,7 +33,7 @@ from flobc.learning.data.division import (
     Names,
 )
 from flobc.learning.data.eligibility import guess_compared_columns, select_eligible
-from flobc.learning.data.guess_checks import describe_serial_dates, list_questions, require_no_questions
+from flobc.learning.data.guess_checks import describe_possible_dates, list_questions, require_no_questions
 from flobc.learning.data.linked_ids import link_persons
 from flobc.learning.data.loaded_data import DataOptions, LoadedData, TableRows, build_splits
 from flobc.learning.data.repeated_ids import (
@@ -332,7 +332,7 @@ def _guess_schema(
     questions = list_questions(cohort.whole, table, schema)
     if not options.is_draft:
         require_no_questions(questions)
-    return schema, questions + describe_serial_dates(table, schema) + compare_files(table, schema, cohort.labels)
+    return schema, [*questions, *describe_possible_dates(table, schema), *compare_files(table, schema, cohort.labels)]
 
 
 def _apply_schema(

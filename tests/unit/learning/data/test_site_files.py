@@ -295,3 +295,26 @@ def test_statistics_of_files_in_different_forms_are_merged(sites):
     schema, warnings = merge_statistics([sites / "north.json", sites / "south.json"])
     assert (schema.label.name, schema.inputs, warnings) == ("relapse", sorted(HEADER[:4]), [])
     assert len(load_own(sites, DataOptions(encoding=schema.to_json())).splits.train) == 72
+
+
+@pytest.mark.parametrize(
+    ("dates", "stray", "warning"),
+    [("", [], "may be a spreadsheet's dates"), ("%d %b %Y", [["Köln", "soon", 70, 900, "no"]], "dates of one form")],
+)
+def test_dates_that_are_not_read_as_such_get_a_warning(tmp_path, dates, stray, warning):
+    path = write_text(tmp_path / "own.csv", [HEADER, *SOUTH, *stray], dates=dates)
+    (actual,) = load_own(path, DataOptions("relapse")).warnings
+    assert "'admitted'" in actual
+    assert warning in actual
+
+
+def test_midnight_on_a_clock_of_twelve_hours_is_no_noon(tmp_path):
+    plain = load_own(write_text(tmp_path / "plain.csv", [HEADER, *SOUTH]), DataOptions("relapse"))
+    path = write_text(tmp_path / "own.csv", [HEADER, *SOUTH], dates="%m/%d/%Y %I:%M %p")
+    assert_same(load_own(path, DataOptions("relapse")), plain)
+
+
+def test_many_fractions_with_commas_are_numbers_in_any_file_but_few_are_lists(tmp_path):
+    assert read_column(tmp_path, [f"{age},5" for age in range(30)], ",") == [age + 0.5 for age in range(30)]
+    path = write_text(tmp_path / "own.csv", [["answers", "y"], *[["1,2", "a"], ["1,3", "b"], ["2", "b"]] * 20])
+    assert load_own(path, DataOptions("y")).encoding["columns"][0]["values"] == ["1,2", "1,3", "2"]
