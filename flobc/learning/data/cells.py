@@ -36,7 +36,7 @@ def import_arrow() -> Any:
 def map_columns[Item, Result](
     function: Callable[[Item], Result], columns: Iterable[Item], num_rows: int
 ) -> list[Result]:
-    """Return ``function(column)`` for each column. Long columns get threads, because Arrow and NumPy release the GIL."""
+    """Return ``function(column)`` for each column. Long ones get threads, because Arrow and NumPy release the GIL."""
     if num_rows < _THREADED_ROWS:
         return list(map(function, columns))
     with ThreadPoolExecutor(import_arrow().cpu_count()) as threads:

@@ -311,8 +311,9 @@ def _read_cells(path: Path, text: _Text, header: Sequence[str]) -> tuple[list[An
     for name, column in zip(header, table.columns, strict=True):
         lengths = pyarrow.compute.binary_length(column)
         if pyarrow.compute.max(lengths).as_py() > _MAX_CELL_BYTES:
+            line = lines[np.argmax(lengths.to_numpy() > _MAX_CELL_BYTES)]
             raise DataError(
-                f"Line {lines[np.argmax(lengths.to_numpy() > _MAX_CELL_BYTES)]} of {path} has more than {_MAX_CELL_BYTES} bytes in column {name!r}; "
+                f"Line {line} of {path} has more than {_MAX_CELL_BYTES} bytes in column {name!r}; "
                 "close its quotation mark, or shorten it."
             )
     return table.slice(1).columns, lines[1:]  # without the header

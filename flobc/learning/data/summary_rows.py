@@ -20,7 +20,8 @@ _WORDS = (
 _SUMMARY = re.compile(rf"(.* )?({_WORDS})([ :(].*)?", re.IGNORECASE)
 _ONLY_SUMMARY = re.compile(rf"(grand |overall )?({_WORDS}) ?:?", re.IGNORECASE)
 _LAST_ROWS = 3
-_FEWEST_TERMS = 3
+_EXCESS = 1.5
+_FEWEST_TERMS = 5
 """Fewer numbers often add up by chance."""
 _FEWEST_ROWS = 10
 _PROBED_ROWS = 1000
@@ -32,7 +33,7 @@ def drop_summaries(table: Table) -> Table:
 
     A summary is one of these:
 
-    - The first or one of the last rows, with a number that is the sum of its column and far above all its terms.
+    - The first or one of the last rows, if at least half of its numbers are the sums of their columns.
     - Such a row that begins with a word such as "Total", if no other row has that cell and it has empty ones.
     - Any row that has such a word in the first column, an empty cell below a filled one, and the sum of the rows since
       the last summary.
@@ -52,7 +53,10 @@ def drop_summaries(table: Table) -> Table:
     columns = map_columns(lambda name: table.columns[name].numbers, names, len(table))
     for row in edges:
         others = np.flatnonzero(is_example & (np.arange(len(table)) != row))
-        is_example[row] &= not any(_is_sum(numbers[row], numbers, others, excess=2) for numbers in columns)
+        filled = [numbers for numbers in columns if not np.isnan(numbers[row])]
+        if any(_is_large_sum(numbers, row, others) for numbers in filled):
+            # Among many columns of rare counts, one adds up by chance.
+            is_example[row] &= 2 * sum(_is_sum(numbers, row, others) for numbers in filled) < len(filled)
 
     if is_example.all():
         return table
@@ -80,15 +84,18 @@ def _find_subtotals(table: Table) -> list[int]:
         if row and _SUMMARY.fullmatch(first_column[row]) and any(above and not cell for above, cell in pairs):
             start = subtotals[-1] + 1
             columns = (cells.numbers for cells in table.columns.values())
-            if any(_is_sum(numbers[row], numbers, np.arange(start, row), excess=1.5) for numbers in columns):
+            if any(_is_large_sum(numbers, row, np.arange(start, row)) for numbers in columns):
                 subtotals.append(row)
     return subtotals[1:]
 
 
-def _is_sum(total: float, numbers: Numbers, rows: Indices, excess: float) -> bool:
-    """Return whether ``total`` is the sum of these rows, and more than ``excess`` times as large as each."""
-    if not abs(total) > excess * np.nanmax(np.abs(numbers[rows[:_PROBED_ROWS]]), initial=0):  # spares most of the work
-        return False
-    terms = np.nan_to_num(numbers[rows])
-    is_large = np.count_nonzero(terms) >= _FEWEST_TERMS and abs(total) > excess * np.abs(terms).max()
-    return bool(is_large and abs(terms.sum() - total) <= _ROUNDING * abs(total))
+def _is_large_sum(numbers: Numbers, row: int, terms: Indices) -> bool:
+    """Return whether a row has the sum of several other rows, and far more than each of them."""
+    for part in (terms[:_PROBED_ROWS], terms):  # the first rows spare most of the work
+        if not abs(numbers[row]) > _EXCESS * np.nanmax(np.abs(numbers[part]), initial=0):
+            return False
+    return bool(np.count_nonzero(np.nan_to_num(numbers[terms])) >= _FEWEST_TERMS) and _is_sum(numbers, row, terms)
+
+
+def _is_sum(numbers: Numbers, row: int, terms: Indices) -> bool:
+    return bool(numbers[row] and abs(np.nansum(numbers[terms]) - numbers[row]) <= _ROUNDING * abs(numbers[row]))

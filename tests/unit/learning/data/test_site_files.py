@@ -167,6 +167,11 @@ def test_a_value_called_total_is_no_row_of_totals(tmp_path):
     assert len(read_tables(write_text(tmp_path / "knees.csv", [["kind", "x", "note"], *rows]))) == 20
 
 
+def test_a_rare_count_that_adds_up_by_chance_is_no_total(tmp_path):
+    rows = [[count, 20 + row, row % 2] for row, count in enumerate([1] * 5 + [0] * 20 + [5])]
+    assert len(read_tables(write_text(tmp_path / "own.csv", [["falls", "age", "y"], *rows]))) == 26
+
+
 @pytest.mark.parametrize("delimiter", ",;\t")
 def test_free_text_does_not_change_the_delimiter(tmp_path, delimiter):
     texts = ["he said, 'no', and left; a|b", 'so, "yes", then'] * 10

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.errors import DataError
+from flobc.errors import DataError, UsageError
 from flobc.protocol.sync_schemes import UNBOUNDED_STALENESS
 from flobc.research.simulation.distributions import Constant, Lognormal, NodeSelection
 from flobc.research.simulation.scenario_loader import load_simulation, read_simulation
@@ -66,6 +66,16 @@ def test_bytes_that_are_no_text_are_named(tmp_path: Path) -> None:
     path.write_bytes(b"run: \xff")
     with pytest.raises(DataError, match="not UTF-8 text"):
         load_simulation(path)
+
+
+def test_a_switch_may_have_capitals() -> None:
+    capitals, plain = (read_simulation("w", f"run: {{encryption: {word}}}") for word in ("FALSE", "false"))
+    assert capitals.settings == plain.settings
+
+
+def test_a_no_break_space_is_named() -> None:
+    with pytest.raises(UsageError, match="line 2 has a no-break space"):
+        read_simulation("w", "run:\n  trainers:\u00a03\n  rounds: 2\n")
 
 
 def test_the_shipped_scenarios_can_be_simulated() -> None:
