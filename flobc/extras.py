@@ -34,14 +34,14 @@ EXTRAS = {
         "pydantic_settings",
     ),
     "explorer": ("jinja2", "markupsafe", "starlette", "uvicorn"),
-    "kubernetes": ("kubernetes",),
-    "operator": ("markdown_it", "matplotlib", "optuna", "scipy"),
+    "kubernetes": ("kubernetes", "dateutil"),
+    "operator": ("markdown_it", "matplotlib", "dateutil", "optuna", "scipy"),
     "results": ("jinja2", "scipy"),
     "flower": ("flwr",),
     "huggingface": ("transformers", "huggingface_hub", "peft", "timm"),
     "provenance": ("model_signing", "OpenSSL"),
     "quantization": ("bitsandbytes",),
-    "s3": ("boto3", "botocore"),
+    "s3": ("boto3", "botocore", "dateutil"),
     "tracing": ("opentelemetry.exporter.otlp.proto.grpc",),
 }
 """The modules that each extra of pyproject.toml installs."""

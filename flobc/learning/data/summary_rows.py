@@ -20,7 +20,7 @@ _WORDS = (
 _SUMMARY = re.compile(rf"(.* )?({_WORDS})([ :(].*)?", re.IGNORECASE)
 _ONLY_SUMMARY = re.compile(rf"(grand |overall )?({_WORDS}) ?:?", re.IGNORECASE)
 _LAST_ROWS = 3
-_EXCESS = 1.5
+_EXCESS = 2
 _FEWEST_TERMS = 5
 """Fewer numbers often add up by chance."""
 _FEWEST_ROWS = 10
