@@ -384,8 +384,8 @@ def count_changes(column: Column, table: Table) -> dict[str, int]:
     is_limit = _mark_words(cells, lambda cell: cell in limits or bool(LIMIT.match(cell)))
     return {
         "results beyond a limit of detection, replaced by a number": int((~np.isnan(distances[is_limit])).sum()),
-        "missing values, replaced by the mean": np.count_nonzero(np.isnan(distances)),
-        f"outliers, cut at {_MAX_DEVIATIONS:g} standard deviations": np.count_nonzero(distances > _MAX_DEVIATIONS),
+        "missing values, replaced by the mean": int(np.count_nonzero(np.isnan(distances))),
+        f"outliers, cut at {_MAX_DEVIATIONS:g} standard deviations": int(np.count_nonzero(distances > _MAX_DEVIATIONS)),
     }
 
 

@@ -14,7 +14,7 @@ from flobc.learning.data.number_forms import Numbers, parse_numbers
 from flobc.learning.task_api.task import Indices
 
 _WORDS = (
-    r"(sub)?totals?|sum|summe|zwischensumme|gesamt(summe|ergebnis)?|insgesamt|ergebnis|totale|totaal|totalt|somme|suma"
+    r"(sub)?totals?|sum|summe|zwischensumme|gesamt(summe|ergebnis)?|insgesamt|ergebnis|totale|totaal|totalt|suma"
     r"|summa|soma|razem|итого|всего|合计|合計|总计|average|avg|mean|mittelwert|durchschnitt|moyenne"
 )
 _SUMMARY = re.compile(rf"(.* )?({_WORDS})([ :(].*)?", re.IGNORECASE)

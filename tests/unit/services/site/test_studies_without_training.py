@@ -244,7 +244,7 @@ def test_verify_names_the_signers_and_needs_the_right_federation(finished, capsy
 @pytest.mark.parametrize(
     ("spoil", "answer", "words"),
     [
-        (lambda path: replace_text(path, "level", "Level"), "columns", "'Level'"),
+        (lambda path: replace_text(path, "level", "levels"), "columns", "'levels'"),
         (lambda path: replace_text(path, "yes", "sure"), "codes", "'sure'"),
         (lambda path: write_table(path, 5, is_planted=False), "size", "train on 3 patients"),
         (lambda path: replace_text(path, "gout", "M10"), "", "codes: patients.csv has 'M10'"),
@@ -299,11 +299,11 @@ def test_single_patients_do_not_change_an_answer(sites):
 def test_a_steward_fixes_a_column_and_approves(sites):
     south = sites["south"]
     south.set_policy()
-    replace_text(south.runner.table, "level", "Level")
+    replace_text(south.runner.table, "level", "levels")
     digest = propose(sites)
     south.ask(Approve(digest))
     assert (south.get_answer(), south.get_view().check.error.topic) == ("waiting", "columns")
-    replace_text(south.runner.table, "Level", "level")
+    replace_text(south.runner.table, "levels", "level")
     south.ask(Approve(digest))
     assert south.get_view().reported == NAMES
 
