@@ -113,16 +113,27 @@ class FileCells:
             shown = find_shown_signs(head)
             if sign == "," and shown != {","}:
                 return None
-            if shown != {"."} and arrow.compute.any(arrow.compute.match_substring(texts, ".")).as_py():
+            if shown != {"."} and any(b"." in _get_bytes(chunk) for chunk in texts.chunks):
                 return None
         if sign == ",":
-            texts = arrow.compute.replace_substring(texts, ",", ".")
+            texts = arrow.chunked_array(map(_replace_commas, texts.chunks), arrow.string())
 
         with suppress(arrow.ArrowInvalid):
             numbers = _cast(texts, has_gaps=not set(head).isdisjoint(_USUAL_GAPS)).to_numpy()
             is_too_large = np.abs(numbers) > LARGEST
             return np.where(is_too_large, np.nan, numbers) if is_too_large.any() else numbers, sign
         return None
+
+
+def _get_bytes(texts: Any) -> bytes:
+    """Return the bytes that an array's texts lie in. Searching these is many times as fast as searching each text."""
+    return bytes(texts.buffers()[2] or b"")
+
+
+def _replace_commas(texts: Any) -> Any:
+    arrow = import_arrow()
+    buffers = [*texts.buffers()[:2], arrow.py_buffer(_get_bytes(texts).replace(b",", b"."))]
+    return arrow.Array.from_buffers(texts.type, len(texts), buffers, offset=texts.offset)
 
 
 def _cast(texts: Any, *, has_gaps: bool) -> Any:
