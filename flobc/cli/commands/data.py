@@ -41,7 +41,6 @@ from flobc.learning.data.table_splitting import split_table
 from flobc.learning.data.task_uri import CHAT_FILE
 from flobc.learning.learners.port import Workload
 from flobc.learning.task_api.task import DataSource, Examples
-from flobc.learning.tasks.registry import get_task
 
 
 @click.group(cls=Group)
@@ -229,6 +228,9 @@ def read_source(source: str, label: str, data_dir: Path | None) -> Examples:
     path = expand_path(source)
     if path.suffix == ".npz" or path.exists():
         return read_examples(path, label)
+
+    from flobc.learning.tasks.registry import get_task  # noqa: PLC0415 - the other commands start faster without it
+
     task = get_task(source)
     if isinstance(task, Workload):
         raise UsageError(f"{task.name} reads its data itself, so there is nothing to split.")

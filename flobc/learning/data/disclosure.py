@@ -9,15 +9,17 @@ from collections import Counter
 from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import replace
 from math import floor, log10, sqrt
+from typing import cast
 
 import numpy as np
+import numpy.typing as npt
 
 from flobc.errors import DataError
+from flobc.learning.data.cells import Cells, map_columns
 from flobc.learning.data.column_encoding import (
     CONSTANT,
     EMPTY,
     Column,
-    Numbers,
     fit,
     list_declared_limits,
     normalise,
@@ -26,6 +28,7 @@ from flobc.learning.data.column_encoding import (
 )
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.export_conventions import UNDETECTED, is_usual_missing_code
+from flobc.learning.data.number_forms import Numbers
 from flobc.learning.data.repeated_ids import find_person_column
 from flobc.learning.data.table_encoding import Label, TableEncoding
 from flobc.learning.task_api.task import Indices
@@ -38,6 +41,7 @@ _DIGITS = 2
 _TOO_FEW = "too few persons share its values, or differ in them"
 _BY_ROWS = "Each row counts as one person; if a person has several, give --group-by."
 _SHOWN = 10
+_PROBED_ROWS = 1000
 
 
 class Persons:
@@ -72,11 +76,25 @@ class Persons:
 
     def count[Value: Hashable](self, values: Iterable[Value]) -> Counter[Value]:
         """Return how many persons have each value. There is one value for each row."""
+        if isinstance(values, Cells):
+            return cast("Counter[Value]", count_persons(values, self.numbers))
         return Counter(value for value, _ in set(zip(values, self.numbers.tolist(), strict=True)))
+
+    def have_enough(self, is_chosen: npt.NDArray[np.bool_]) -> bool:
+        """Return whether the chosen rows belong to at least ``min_patients`` persons."""
+        return bool(np.count_nonzero(np.bincount(self.numbers[is_chosen])) >= self.min_patients)
 
     def find_rare[Value: Hashable](self, values: Iterable[Value]) -> set[Value]:
         """Return the values that too few persons have. There is one value for each row."""
         return {value for value, count in self.count(values).items() if count < self.min_patients}
+
+
+def count_persons(cells: Cells, persons: Indices) -> Counter[str]:
+    """Return how many persons have each text. There is one cell and one person for each row."""
+    num_values = len(cells.values)
+    pairs = np.sort(persons * num_values + cells.codes)
+    counts = np.bincount(pairs[np.diff(pairs, prepend=-1) != 0] % num_values)
+    return Counter(dict(zip(cells.values, counts.tolist(), strict=True)))
 
 
 def identify_persons(table: Table, column: str) -> Indices:
@@ -84,8 +102,7 @@ def identify_persons(table: Table, column: str) -> Indices:
     if not column:
         return np.arange(len(table))
     # Rows without a name may all be of one person.
-    plain = [normalise(name).removesuffix(".0") for name in table.columns[column]]
-    return np.unique(plain, return_inverse=True)[1]
+    return table.columns[column].translate(lambda name: normalise(name).removesuffix(".0")).rank()
 
 
 def count_needed_for_mean(min_patients: int) -> int:
@@ -105,17 +122,21 @@ def winsorise(numbers: Numbers, persons: Indices, min_patients: int) -> Numbers:
         The cut numbers, or only NaN if too few persons have any.
     """
 
-    def find_limit(rows: Indices) -> float:
-        """Return the number at which these sorted rows have reached ``min_patients`` different persons."""
-        first_places = np.sort(np.unique(persons[rows], return_index=True)[1])
-        return float(numbers[rows[first_places[min_patients - 1]]])
+    def find_limit(signed: Numbers, num_persons: int) -> float:
+        """Return the lowest number at which the sorted rows have reached ``num_persons`` different persons, or NaN."""
+        bound = _reach(signed[:_PROBED_ROWS], persons[:_PROBED_ROWS], num_persons)  # so that few rows are sorted
+        rows = np.flatnonzero(signed <= (np.inf if np.isnan(bound) else bound))
+        return _reach(signed[rows], persons[rows], num_persons)
 
-    known_rows = np.flatnonzero(~np.isnan(numbers))
-    if len(np.unique(persons[known_rows])) < count_needed_for_mean(min_patients):
+    if np.isnan(find_limit(numbers, count_needed_for_mean(min_patients))):
         return np.full_like(numbers, np.nan)
+    return np.clip(numbers, find_limit(numbers, min_patients), -find_limit(-numbers, min_patients))
 
-    ascending_rows = known_rows[np.argsort(numbers[known_rows])]
-    return np.clip(numbers, find_limit(ascending_rows), find_limit(ascending_rows[::-1]))
+
+def _reach(numbers: Numbers, persons: Indices, num_persons: int) -> float:
+    order = np.argsort(numbers)  # NaN comes last
+    first_places = np.sort(np.unique(persons[order], return_index=True)[1])
+    return float(numbers[order[first_places[num_persons - 1]]]) if len(first_places) >= num_persons else np.nan
 
 
 def protect_encoding(
@@ -154,7 +175,7 @@ def protect_columns(encoding: TableEncoding, persons: Persons) -> TableEncoding:
     Raises:
         DataError: The label's mean would reveal a person, or no column remains.
     """
-    columns = tuple(_protect(column, persons) for column in encoding.columns)
+    columns = tuple(map_columns(lambda column: _protect(column, persons), encoding.columns, len(persons.table)))
     protected_encoding = replace(encoding, label=_protect_label(encoding.label, persons), columns=columns)
     if not protected_encoding.inputs:
         raise DataError(
@@ -204,13 +225,16 @@ def _is_usual_code(word: str) -> bool:
     return is_usual_missing_code(word) or UNDETECTED.fullmatch(word) is not None
 
 
-def require_frequent_classes(name: str, rare: Sequence[str], min_patients: int = FEWEST_PERSONS) -> None:
+def require_frequent_classes(
+    name: str, rare: Sequence[str], min_patients: int = FEWEST_PERSONS, column: str = ""
+) -> None:
     """Check that no class is rare. It cannot be left out, because its examples need it.
 
     Args:
         name: The name of the data, for the message.
         rare: The classes that too few persons have.
         min_patients: The threshold with which they were found, for the message.
+        column: The label of a table, for the message.
 
     Raises:
         DataError: There is such a class.
@@ -218,7 +242,7 @@ def require_frequent_classes(name: str, rare: Sequence[str], min_patients: int =
     if rare:
         raise DataError(
             f"Fewer than {min_patients} persons in {name} have the class {_join([repr(each) for each in rare])}, so "
-            "the list of classes would reveal them; merge or remove such classes."
+            f"the list of classes would reveal them; merge or remove such classes{column and f' in column {column!r}'}."
         )
 
 
@@ -227,7 +251,7 @@ def list_rare_classes(encoding: TableEncoding, persons: Persons) -> list[str]:
     classes = encoding.label.classes
     if not classes:
         return []
-    return sorted(persons.find_rare(classes[number] for number in encoding.encode_labels(persons.table)))
+    return sorted(persons.find_rare(Cells.from_texts(classes).select(encoding.encode_labels(persons.table))))
 
 
 def _list_rare_codes(column: Column, table: Table, person_column: str, min_patients: int) -> list[str]:
@@ -240,8 +264,7 @@ def _list_rare_codes(column: Column, table: Table, person_column: str, min_patie
     if not words or column.name not in table.columns:
         return []
 
-    pairs = set(zip(table.columns[column.name], identify_persons(table, person_column).tolist(), strict=True))
-    counts = Counter(cell for cell, _ in pairs)
+    counts = count_persons(table.columns[column.name], identify_persons(table, person_column))
     return [word for word in words if 0 < counts[word] < min_patients]
 
 
@@ -349,7 +372,7 @@ def _protect_category(column: Column, persons: Persons) -> Column:
     values = tuple(value for value in column.values if counts[value] >= persons.min_patients)
 
     # The column is kept only if enough persons have another value than the first one.
-    is_varied = any(values) and persons.count(cell == values[0] for cell in cells)[False] >= persons.min_patients
+    is_varied = any(values) and persons.have_enough(~cells.mark(values[0]))
     return replace(column, values=values) if is_varied else column.to_unused(_TOO_FEW)
 
 
@@ -360,17 +383,19 @@ def _protect_numbers(column: Column, persons: Persons) -> Column:
     if not is_known.any():
         return column.to_unused(_TOO_FEW)
 
-    has_gaps = column.gaps and persons.count(is_known.tolist())[False] >= persons.min_patients
-    if not has_gaps and not np.ptp(numbers[is_known]):
+    has_gaps = column.gaps and persons.have_enough(~is_known)
+    rows = slice(None) if is_known.all() else np.flatnonzero(is_known)
+    if not has_gaps and not np.ptp(numbers[rows]):
         return column.to_unused(_TOO_FEW)
 
-    mean, scale = _compute_rounded(numbers[is_known], persons.numbers[is_known])
+    mean, scale = _compute_rounded(numbers[rows], persons.numbers[rows])
     return replace(column, mean=mean, scale=scale, gaps=has_gaps)
 
 
 def _compute_rounded(numbers: Numbers, persons: Indices) -> tuple[float, float]:
     """Return a mean and a scale in which all persons have the same weight."""
-    weights = 1 / np.bincount(persons)[persons]
+    sizes = np.bincount(persons)
+    weights = 1 / sizes[persons] if sizes.max() > 1 else None
     mean = float(np.average(numbers, weights=weights))
     scale = sqrt(np.average((numbers - mean) ** 2, weights=weights)) if np.ptp(numbers) else 1.0
 

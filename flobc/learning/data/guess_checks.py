@@ -1,19 +1,24 @@
 """Find the guesses about a table that a user must confirm, because they discard or reinterpret values (RESULTS-18)."""
 
 import re
-from collections import Counter
 from collections.abc import Iterator, Sequence
 
+import numpy as np
+
 from flobc.errors import DataError
+from flobc.learning.data.cells import Cells
 from flobc.learning.data.column_encoding import (
     FREE_TEXT,
+    IDENTIFIER,
     MAX_VALUES,
     Column,
+    describe_unclear_number,
     list_declared_limits,
     mark_declared_missing,
     read_categories,
 )
 from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.date_forms import SERIAL_DAYS, looks_like_date
 from flobc.learning.data.export_conventions import MISSING, UNKNOWN
 from flobc.learning.data.table_encoding import TableEncoding, describe_numbers_as_classes
 
@@ -44,18 +49,20 @@ def list_questions(whole: Table, included: Table, guessed: TableEncoding) -> lis
     questions = list(_ask_about_codes(label.column, whole, [text for text, _ in label.limits]))
     questions += describe_numbers_as_classes(included, label)
 
-    unknown_cells = [
-        cell for cell in whole.columns[label.name] if cell.lower() in UNKNOWN and cell.lower() not in MISSING
-    ]
+    words = whole.columns[label.name].words
+    unknown_cells = words.select(np.flatnonzero(words.map(lambda cell: cell.lower() in UNKNOWN - MISSING, bool)))
     if label.classes and len(unknown_cells) > _MAX_DISCARDED_SHARE * len(whole):
         questions.append(
             f"{len(unknown_cells)} of {len(whole)} rows have a {label.name} such as {unknown_cells[0]!r}; is it "
             "missing, as guessed, or a class?"
         )
 
+    quantities = [column for column in (label.column, *guessed.columns) if column.kind in ("number", "time")]
+    questions += filter(None, (describe_unclear_number(whole, column.name) for column in quantities))
+
     for column in guessed.columns:
         questions += _ask_about_codes(column, whole, [text for text, _ in list_declared_limits(column)])
-        if column.kind == "category" or column.why == FREE_TEXT:
+        if column.kind == "category" or column.why == FREE_TEXT or _is_date_taken_for_id(column, included):
             questions += _ask_about_texts(column, included)
     return questions
 
@@ -72,6 +79,41 @@ def require_no_questions(questions: Sequence[str]) -> None:
             f"{' '.join(questions[:_SHOWN])}{more} Correct the table, or write the guesses to a file with flobc data "
             "describe --out FILE, check them, and give --schema FILE (`flobc docs data-dictionary`)."
         )
+
+
+def describe_possible_dates(table: Table, guessed: TableEncoding) -> Iterator[str]:
+    """Yield a warning for each column that may hold dates, but is not read as such."""
+    for column in guessed.columns:
+        cells = table.columns[column.name]
+        subject = f"The column {column.name!r} of {table.name}"
+        if column.kind == "number":
+            values, _ = cells.distinct_numbers
+            if len(values) >= _FEWEST_QUANTITIES and SERIAL_DAYS[0] <= values[0] and values[-1] <= SERIAL_DAYS[1]:
+                yield (
+                    f"{subject} has numbers such as {values[0]:g}, which may be a spreadsheet's dates; if so, give it "
+                    'the "kind" "date" in the schema.'
+                )
+        elif column.why == FREE_TEXT:
+            first_cells = cells[:_FEWEST_QUANTITIES].values
+            if 2 * sum(_is_written_date(cell) and not _QUANTITY.fullmatch(cell) for cell in first_cells) > len(
+                first_cells
+            ):
+                yield (
+                    f"{subject} is not used, because not all its cells are dates of one form; give it the "
+                    '"kind" "date" in the schema to find the others.'
+                )
+
+
+def _is_written_date(cell: str) -> bool:
+    return not cell.isdecimal() and looks_like_date(cell)
+
+
+def _is_date_taken_for_id(column: Column, table: Table) -> bool:
+    """Return whether an id has dates in only some files, so that the others may have them in an unknown form."""
+    if column.why != IDENTIFIER:
+        return False
+    files = table.columns[column.name].files
+    return len({any(map(_is_written_date, Cells([file])[:_SHOWN])) for file in files}) > 1
 
 
 def _ask_about_codes(column: Column, table: Table, limits: Sequence[str]) -> Iterator[str]:
@@ -96,7 +138,8 @@ def _ask_about_codes(column: Column, table: Table, limits: Sequence[str]) -> Ite
 
 def _ask_about_texts(column: Column, table: Table) -> Iterator[str]:
     """Yield a question if a column of texts looks like quantities, or if its frequent values leave out many rows."""
-    counts = Counter(filter(None, read_categories(column, table)))
+    counts = read_categories(column, table).count_values()
+    del counts[""]
     unit_by_cell = {}
     for cell in counts:
         match = _QUANTITY.fullmatch(cell)

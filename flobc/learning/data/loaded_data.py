@@ -10,13 +10,8 @@ import numpy.typing as npt
 
 from flobc.learning.data.chats import Chat
 from flobc.learning.data.csv_tables import Table
-from flobc.learning.data.division import (
-    Division,
-    KnownParts,
-    Names,
-    select,
-)
-from flobc.learning.data.task_uri import TaskUri, is_pretrained, resolve
+from flobc.learning.data.division import Division, KnownParts, Names, select
+from flobc.learning.data.task_uri import TaskUri, is_pretrained, parse_criterion, resolve
 from flobc.learning.task_api.task import Examples, Indices, Splits
 
 ARRAYS = "flobc-arrays-1"
@@ -43,7 +38,7 @@ class DataOptions:
         event: The class of the label that is the event.
         time: The column with the time to the event.
         is_draft: Whether the result is the draft of a schema, which the user will read. Doubtful guesses are then
-            warnings instead of errors, and a given ``schema`` is fitted again.
+            warnings instead of errors, and a given ``schema`` is fitted again. A draft has no examples.
         is_exact: Whether the encoding keeps exact means and rare values. The caller must then protect it itself.
         division: The earlier division that the data continues.
     """
@@ -65,6 +60,12 @@ class DataOptions:
     is_draft: bool = False
     is_exact: bool = False
     division: Division = field(default_factory=Division)
+
+    def list_columns(self) -> list[str]:
+        """Return the names of the columns that a table needs for these options."""
+        compared = [parse_criterion(criterion)[0] for criterion in self.where]
+        names = [self.label, self.partition_by, self.group_by, self.split_by, self.time, self.text or "", *compared]
+        return [name for name in names if name]
 
 
 def build_data_options(task: TaskUri, directory: Path | None) -> DataOptions:

@@ -7,20 +7,12 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError
-from flobc.learning.data.column_encoding import (
-    GROUPED,
-)
+from flobc.learning.data.column_encoding import GROUPED
 from flobc.learning.data.csv_tables import Table
-from flobc.learning.data.division import (
-    Names,
-    select,
-)
+from flobc.learning.data.division import Names, select
 from flobc.learning.data.eligibility import select_eligible
 from flobc.learning.data.loaded_data import DataOptions
-from flobc.learning.data.table_encoding import (
-    TableEncoding,
-    drop_unlabelled,
-)
+from flobc.learning.data.table_encoding import TableEncoding, drop_unlabelled
 from flobc.learning.task_api.task import Indices
 from flobc.text.did_you_mean import suggest
 
@@ -74,13 +66,14 @@ def select_cohort(
     Returns:
         The cohort, and the reason for each excluded column by its name.
     """
-    eligible_table, eligible_rows = select_eligible(whole, options.where, outcome_schema)
+    eligible_table, rows = select_eligible(whole, options.where, outcome_schema)
+    eligible_rows = np.array(rows)
     table, labelled_rows = drop_unlabelled(eligible_table, outcome_schema.label, outcome_schema.time)
-    included_rows = np.array(eligible_rows)[labelled_rows]
+    included_rows = eligible_rows[labelled_rows]
 
     all_groups = find_groups(whole, options.partition_by)
     if all_groups is None and by_file:
-        all_groups = np.array(whole.files)
+        all_groups = np.array(whole.files.values)[whole.files.codes]
     excluded_columns = list_excluded(table, outcome_schema.label.name, options, given_schema)
 
     # Only the labels are needed to divide the rows. The other columns are encoded later, from training rows alone.
@@ -89,7 +82,7 @@ def select_cohort(
         whole=whole,
         all_groups=all_groups,
         eligible_table=eligible_table,
-        eligible_rows=np.array(eligible_rows),
+        eligible_rows=eligible_rows,
         table=table,
         included_rows=included_rows,
         labels=labels,
@@ -139,4 +132,4 @@ def find_groups(table: Table, column: str) -> Names | None:
         raise DataError(
             f"{table.name} has no column {column!r} to divide it by; choose one of {', '.join(table.columns)}."
         )
-    return np.array([cell or "(missing)" for cell in table.columns[column]])
+    return np.array([cell or "(missing)" for cell in table.columns[column].values])[table.columns[column].codes]

@@ -6,15 +6,11 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from flobc.learning.data.column_encoding import (
-    Column,
-    parse_numbers,
-)
+from flobc.learning.data.column_encoding import Column
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.loaded_data import show_first
-from flobc.learning.data.table_encoding import (
-    TableEncoding,
-)
+from flobc.learning.data.number_forms import parse_numbers
+from flobc.learning.data.table_encoding import TableEncoding
 
 UNBALANCED = 0.8
 """If a class has a larger share of the examples, the accuracy alone says little."""

@@ -3,32 +3,14 @@
 from pathlib import Path
 
 from flobc.learning.data.csv_tables import write_table
-from flobc.learning.data.division import (
-    select,
-)
+from flobc.learning.data.division import select
 from flobc.learning.data.loaded_data import DataOptions
-from flobc.learning.data.parquet_and_arrow import (
-    read_any_table,
-)
 from flobc.learning.data.partitioning import ShardScheme, assign_indices
-from flobc.learning.data.party_files import (
-    Manifest,
-    require_new,
-    write_parties,
-)
-from flobc.learning.data.repeated_ids import (
-    find_representatives,
-    list_rows,
-    number_persons,
-)
+from flobc.learning.data.party_files import Manifest, require_new, write_parties
+from flobc.learning.data.repeated_ids import find_representatives, list_rows, number_persons
 from flobc.learning.data.table_cohort import find_groups, list_excluded
-from flobc.learning.data.table_encoding import (
-    Label,
-    TableEncoding,
-    drop_unlabelled,
-    guess_label,
-    recognise_label,
-)
+from flobc.learning.data.table_encoding import Label, TableEncoding, drop_unlabelled, guess_label, recognise_label
+from flobc.learning.data.table_files import read_files
 from flobc.learning.task_api.task import Indices
 
 
@@ -52,7 +34,7 @@ def split_table(
         UsageError: ``out`` exists and is not empty, or the table cannot be read or divided by ``scheme``.
     """
     require_new(out)
-    whole = read_any_table(source)
+    whole = read_files(source.name, [source], named=data_options.list_columns())
     label_name = data_options.label or "label"
 
     # Rows with a word such as "unknown" stay, because a schema may make it a class.

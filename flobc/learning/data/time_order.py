@@ -14,12 +14,16 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError
-from flobc.learning.data.column_encoding import Numbers, parse_dates, parse_numbers, read_numbers, recognise_kind
+from flobc.learning.data.column_encoding import read_numbers, recognise_kind
 from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.date_forms import looks_like_date, parse_dates
+from flobc.learning.data.number_forms import Numbers
 from flobc.learning.task_api.task import Indices
 from flobc.text.did_you_mean import suggest
 
 _DATE = re.compile(r"\d{4}[-/]\d|\d\d?[./]\d\d?[./]\d{4}")
+_UNCOUNTED_DATE = re.compile(r"\d{4}-?W|\d{8}|\d\d?-?[A-Za-z]{3}-?\d{4}")
+"""Such dates count only by their column's name. Otherwise existing systems would derive another encoding."""
 _TIME_NAME = re.compile(r"(?<![a-z])(date|datetime|time|timestamp|ts|epoch|year|quarter|month|week|day|hour)(?![a-z])")
 _MONTH_FORMATS = {"%Y-%m": r"\d{4}-\d\d?", "%m.%Y": r"\d\d?\.(19|20)\d\d", "%m/%Y": r"\d\d?/\d{4}"}
 _FEWEST_ROWS = 50
@@ -63,13 +67,13 @@ def _parse_times(table: Table, name: str) -> Numbers:
     """Return a column's months, dates or numbers as values that grow with time; NaN for other cells."""
     cells = table.columns[name]
     for form, pattern in _MONTH_FORMATS.items():  # first, because 01.2020 is also a number
-        if all(re.fullmatch(pattern, cell) for cell in cells if cell):
-            return parse_dates(cells, form)
+        if all(re.fullmatch(pattern, cell) for part in (cells[:_FEWEST_ROWS], cells) for cell in part.values if cell):
+            return parse_dates(cells.values, form)[cells.codes]
 
     column = recognise_kind(table, name)
     if column.kind in ("date", "number"):
         return read_numbers(replace(column, missing=()), table)  # only the schema can confirm a missing code
-    return parse_numbers(cells, table.decimal)  # row numbers are not numeric inputs, but they have an order
+    return cells.numbers  # row numbers are not numeric inputs, but they have an order
 
 
 def divide_by_time(times: Numbers, share: float, given: npt.NDArray[np.str_] | None) -> list[Indices]:
@@ -193,7 +197,7 @@ def _orders_rows(table: Table, name: str, labels: npt.NDArray[Any]) -> bool:
     labels must drift with its dates.
     """
     words = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).lower()
-    is_date = "timestamp" in words or any(map(_DATE.match, table.columns[name][:_FEWEST_ROWS]))
+    is_date = "timestamp" in words or any(map(_is_date, table.columns[name][:_FEWEST_ROWS].values))
     if not (is_date or _TIME_NAME.search(words)) or re.search(r"birth|born|\bdob\b", words):
         return False
 
@@ -211,6 +215,10 @@ def _orders_rows(table: Table, name: str, labels: npt.NDArray[Any]) -> bool:
     # A number such as a year of construction may predict the label without being the time of the row.
     is_drifting = is_date and _correlate(by_time) > _STANDARD_ERRORS / len(rows) ** 0.5
     return bool(is_drifting or _is_sorted(times[~np.isnan(times)]))
+
+
+def _is_date(cell: str) -> bool:
+    return _DATE.match(cell) is not None or (not _UNCOUNTED_DATE.match(cell) and looks_like_date(cell))
 
 
 def _is_sorted(values: npt.NDArray[Any]) -> bool:
