@@ -203,6 +203,7 @@ and no GPU. Activations come on top.
 {rows}
 
 The GPU holds 2 bytes for a frozen weight in bfloat16, and 16 for a trained one with its gradient and Adam's moments.
+With up to 20 more, [models stay there](../train/own-model.md#gpus) between trainings, which is faster.
 Without a GPU, add the frozen weights to the memory. A base of 4 bits needs about a third of their bytes. Many models
 that are called "1B" have 1.1 to 1.3 billion weights, and so are above the limit unless a part is frozen.
 

@@ -106,14 +106,14 @@ class TaskWorkload(Workload):
 
     @override
     def place(self, vector: Vector) -> Model | None:
-        return None if self._placing is None else self._placing.place(vector)
+        return None if self._placing is None else self._placing.place_on_device(vector)
 
     def call[R](self, method: Callable[..., R], *arguments: object) -> R:
         """Return the result of a call. It is repeated if placed models have taken the memory that it needs."""
         try:
             return method(*arguments)
         except MachineError as error:
-            if self._placing is None or not self._placing.make_room(error):
+            if self._placing is None or not self._placing.make_room_on_device(error):
                 raise
         return method(*arguments)  # outside the handler, whose traceback holds the failed call's tensors
 

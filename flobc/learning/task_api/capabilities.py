@@ -182,10 +182,10 @@ class BatchedTask(Protocol):
 class PlacingTask(Protocol):
     """One of FLoBC's own tasks, which takes its handles in place of vectors, and then returns handles."""
 
-    def place(self, vector: Vector) -> Model | None:
+    def place_on_device(self, vector: Vector) -> Model | None:
         """Return a copy of a model on the task's device, or None if it stays on the host."""
 
-    def make_room(self, error: Exception) -> bool:
+    def make_room_on_device(self, error: Exception) -> bool:
         """Move all handles to the host if they have caused ``error``. Return whether to repeat the failed call."""
 
 
@@ -458,7 +458,7 @@ class RehearsingTask(Protocol):
 CAPABILITIES: Mapping[type, tuple[str, ...]] = {
     kind: tuple(name for name in vars(kind) if not name.startswith("_"))
     for kind in tuple(globals().values())
-    if isinstance(kind, type) and Protocol in kind.__bases__
+    if isinstance(kind, type) and Protocol in kind.__bases__ and kind.__module__ == __name__
 }
 """Every Protocol of this module, with the names of its members."""
 

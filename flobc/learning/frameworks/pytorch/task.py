@@ -186,11 +186,11 @@ class TorchTask(TaskDeclaration):
             module = self.module_pool.factory.build(seed=0)
         return read_vector(module, info)
 
-    def place(self, vector: Vector) -> Model | None:
+    def place_on_device(self, vector: Vector) -> Model | None:
         """Return a copy of a large model on the GPU. Training and scoring take it instead of the vector."""
         return place_model(vector)
 
-    def make_room(self, error: Exception) -> bool:
+    def make_room_on_device(self, error: Exception) -> bool:
         """Move the placed models to the host if the GPU has lacked memory, and return whether there were any."""
         return lacks_memory(error) and move_to_host()
 
