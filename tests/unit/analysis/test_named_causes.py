@@ -73,7 +73,7 @@ def test_a_trainer_and_a_validator_name_their_own_tiny_shard(shards, is_named, t
     small = flobc.TorchTask("small", lambda: nn.Sequential(nn.Flatten(), nn.BatchNorm1d(64), nn.Linear(64, 10)), load)
     genesis = prepare_chain(make_settings(small, trainers=1, validators=1), as_workload(small)).genesis
     for service, limit in ((task_setup, "limit_threads"), (scoring_worker, "prepare_worker")):
-        monkeypatch.setattr(service, "get_agreed_workload", lambda *_, **__: small)
+        monkeypatch.setattr(service, "get_agreed_workload", lambda *_, **__: as_workload(small))
         monkeypatch.setattr(service, limit, lambda: None)  # it would limit this process's threads
 
     create_key_file(tmp_path / "key")

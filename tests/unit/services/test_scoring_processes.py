@@ -17,6 +17,7 @@ from flobc.errors import NotFoundError, TransientError, UsageError
 from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.common_examples import FILE_NAME, build_common_examples, encode_common_examples
 from flobc.learning.tasks import get_task
+from flobc.node.certified_models import CertifiedModels
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.novelty import PublicDirections
 from flobc.node.payload_encryption import build_context, encrypt_chunks
@@ -24,6 +25,7 @@ from flobc.node.validator_jobs import LocalScorer
 from flobc.ports.stores import Payload
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
+from flobc.preparation.node_learners import open_learners
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.roles.duty_types import Assess, EvaluateBase
@@ -63,9 +65,9 @@ def processes(tmp_path: Path) -> Iterator[ScoringProcesses]:
 def test_a_worker_finds_what_this_process_finds_and_a_killed_one_is_replaced(
     processes: ScoringProcesses, tmp_path: Path
 ) -> None:
-    engine = LearningEngine(TASK, PREPARED.genesis, FileModels(tmp_path / "models"), lambda _: None)
+    engine = LearningEngine(PREPARED.genesis, CertifiedModels(FileModels(tmp_path / "models")), lambda _: None)
     public = PublicDirections(engine, FileModels(tmp_path / "sketches"), PREPARED.validators[1])
-    expected = LocalScorer(engine, build_shards(RUN, TASK).validators[1], public).evaluate(DUTY)
+    expected = LocalScorer(engine, open_learners(RUN, PREPARED.workload).validators[1], public).evaluate(DUTY)
     processes.prepare()
     assert processes.evaluate(DUTY) == expected
     for worker in map(psutil.Process, processes.pool.list_workers()):
