@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, get_args
 
 from flobc.config.parameters import PARAMETERS, list_options
+from flobc.config.run_parameters import RESTART_PARAMETERS
 from flobc.learning.tasks.image_classification import list_models
 from flobc.learning.tasks.simulated_sites import DATA_SETS, DIFFERENCES, MAX_SITES, MISTAKES
 from flobc.learning.tasks.synthetic import SyntheticOptions
@@ -18,7 +19,14 @@ from flobc.learning.user_code.task_names import shipped_names
 from flobc.research.attacks.poisoning import OmniscientAttack
 from flobc.research.attacks.registry import ATTACKS
 from flobc.runtime.credentials import KafkaAccess
-from flobc.runtime.settings import ExplorerSettings, LedgerSettings, ProgramSettings, TrainerSettings, ValidatorSettings
+from flobc.runtime.settings import (
+    ExplorerSettings,
+    LedgerSettings,
+    ProgramSettings,
+    TrackerSettings,
+    TrainerSettings,
+    ValidatorSettings,
+)
 
 Schema = dict[str, Any]
 
@@ -29,6 +37,7 @@ ROLES: dict[str, type[ProgramSettings]] = {
     "validators": ValidatorSettings,
     "ledgers": LedgerSettings,
     "explorer": ExplorerSettings,
+    "tracker": TrackerSettings,
 }
 SHARED = {"FLOBC_DATA_SETS", "FLOBC_DEVICE"}
 """Settings that the chart sets only for some values; otherwise they may be set in ``extraEnv``."""
@@ -87,7 +96,8 @@ def build_names() -> dict[str, Any]:
 
 def list_flags() -> list[str]:
     """Return the options of ``flobc ops genesis`` that ``chain.options`` may contain."""
-    names = {parameter.name for parameter in list_options("system")} - {"attack"}  # a group of trainers has it
+    # A group of trainers has the attack, and the others are values of the chart.
+    names = {parameter.name for parameter in list_options("system")} - {"attack", *RESTART_PARAMETERS}
     return sorted(flag for name in names - SET_BY_THE_CHART for flag in PARAMETERS[name].flags)
 
 

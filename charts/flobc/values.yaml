@@ -25,6 +25,8 @@ image:
     trainer: ""
     # The image of the explorer.
     explorer: ""
+    # An image with FLoBC and the packages of `tracker.to`; "" means the trainer image.
+    tracker: ""
 
 # The total number of trainer and validator pods, which `ratio` divides; null means the sum of its two numbers.
 nodes: null
@@ -37,6 +39,11 @@ scaling: helm
 # The block height at which training ends; 0 means never. The finished chain is still served, and a greater number continues
 # the training.
 rounds: 0
+# End the training early, when the validators' median has not improved for this many rounds; 0 means never. A greater
+# number continues the training.
+patience: 0
+# The median that `patience` watches: loss, or the name of the chain's metric.
+monitor: loss
 # With `rounds: 0`, let the chain rest once its model has converged, but not before block 100. A change of ratio or rules
 # wakes it, and so does a load test. Scripts never rest, nor does a chain that was created elsewhere.
 rest: true
@@ -381,6 +388,40 @@ explorer:
   # The priority class of the pods.
   priorityClassName: ""
 
+# The tracker sends the chain's rounds to experiment trackers (`flobc docs tracking`). It has read-only access to ledgers.
+tracker:
+  # Any of tensorboard, mlflow and wandb; without one, there is no pod. The training loss needs --publish-loss in
+  # `chain.options`.
+  to: []
+  # The ports of the trackers' servers, to which the NetworkPolicy lets the pod connect.
+  ports: [443]
+  # The size of the volume for TensorBoard's files, and for the ids with which a restart continues the same runs.
+  storage: 1Gi
+  # The storage class of the volume; "" means the cluster's default.
+  storageClassName: ""
+  # Resource requests and limits of the pod.
+  resources:
+    requests: {cpu: 50m, memory: 512Mi}
+    limits: {memory: 1Gi}
+  # Additional environment variables, as in a container, such as MLFLOW_TRACKING_URI or WANDB_API_KEY.
+  extraEnv: []
+  # Additional volumes, as in a pod.
+  extraVolumes: []
+  # Additional volume mounts, as in a container.
+  extraVolumeMounts: []
+  # Additional labels of the pod.
+  podLabels: {}
+  # Additional annotations of the pod.
+  podAnnotations: {}
+  # The node selector of the pod.
+  nodeSelector: {}
+  # The tolerations of the pod.
+  tolerations: []
+  # The affinity rules of the pod.
+  affinity: {}
+  # The priority class of the pod.
+  priorityClassName: ""
+
 # The log level of the services: DEBUG, INFO, WARNING or ERROR.
 logLevel: INFO
 
@@ -554,7 +595,7 @@ grpc:
     validator: ""
     # The ledgers' Secret; the certificate must contain their host names. `helm test` uses it as well.
     ledger: ""
-    # The Secret with which the explorer connects to ledgers.
+    # The Secret with which the explorer and the tracker connect to ledgers.
     explorer: ""
   # The CA of all services' certificates.
   ca:

@@ -141,10 +141,19 @@ def describe_lack(state: ChainState) -> str:
 
 
 class PulseMeter:
-    """Keeps the pulse of the chain that a service follows. One thread adds states, and any may read."""
+    """Keeps the pulse of the chain that a service follows. One thread adds states, and any may read.
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+    Args:
+        clock: Gives the time in seconds.
+        has_stopped_early: Says whether the training has ended with the block of a height, before its last round.
+    """
+
+    def __init__(
+        self, clock: Callable[[], float] = time.monotonic, has_stopped_early: Callable[[int], bool] = lambda _: False
+    ) -> None:
         self._clock = clock
+        self._has_stopped_early = has_stopped_early
+        self._recorded_height = 0
         self._state: ChainState | None = None
         self._times_s: deque[float] = deque(maxlen=TIMED_BLOCKS)
         self._newest_s = clock()
@@ -159,6 +168,10 @@ class PulseMeter:
             self._round_s = compute_round_s(self._times_s)
         self._state = state
 
+    def note_recorded(self, height: int) -> None:
+        """Note the newest block that clients can read. They must not hear of an early end before its block."""
+        self._recorded_height = height
+
     def read(self) -> Pulse:
         """Return the pulse now."""
         state = self._state
@@ -169,4 +182,5 @@ class PulseMeter:
             )
             pulse = Pulse(lacks=describe_lack(state), is_quiet=is_quiet, is_over=is_over(state))
             self._described = (state, pulse)
-        return replace(pulse, age_s=self._clock() - self._newest_s, round_s=self._round_s)
+        has_ended = pulse.is_over or self._has_stopped_early(self._recorded_height)
+        return replace(pulse, age_s=self._clock() - self._newest_s, round_s=self._round_s, is_over=has_ended)

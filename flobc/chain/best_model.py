@@ -12,6 +12,7 @@ from flobc.protocol.blocks import CertifiedHeader, compute_header_digest
 from flobc.protocol.chain_metric import ChainMetric
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import SCORE_ONE
+from flobc.text.formatting import show_count
 
 _HEADERS_PER_PAGE = 1000
 """Headers per request. A ledger may answer with fewer."""
@@ -119,6 +120,11 @@ def describe_best(best: BestModel, metric: str, newest: int) -> str:
     """
     caveat = f"; only a further block would measure model {newest}" if best.height + 1 == newest else ""
     return _describe_value(best, metric) + caveat
+
+
+def describe_patience(monitor: str, patience: int) -> str:
+    """Return why ``--patience`` has ended a training, as a clause."""
+    return f"the validators' {monitor} has not improved for {show_count(patience, 'round')}"
 
 
 def _describe_value(best: BestModel, metric: str) -> str:

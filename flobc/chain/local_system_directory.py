@@ -13,12 +13,12 @@ from flobc.adapters.filesystem.atomic_files import read_regular, write_atomicall
 from flobc.adapters.filesystem.decryption_key_store import StoredSecrets
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals
-from flobc.chain.run_directory import read_release
+from flobc.chain.run_directory import load_genesis, load_settings, read_release
 from flobc.chain.validator_journal import ValidatorModels
 from flobc.errors import DataError, RemoteProtocolError, UsageError
 from flobc.host.documents import read_document
 from flobc.ports.stores import Payload
-from flobc.protocol.best_model import BestModel
+from flobc.protocol.best_model import BestModel, Plateau
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
@@ -36,7 +36,9 @@ VALIDATORS = "validators"
 """File with the validators' addresses, one in each line. Services read it while they run."""
 SHARDS_FILE = "shards.json"
 """File with the number of training examples in each shard. It is absent if only the task knows them."""
-ROLES = ("ledger", "validator", "trainer", "explorer")
+PLATEAU_FILE = "plateau"
+"""File in a validator's data directory that says for how long the monitored median has not improved."""
+ROLES = ("ledger", "validator", "trainer", "explorer", "tracker")
 """Kinds of services in the order in which they start. They stop in the reverse order."""
 
 
@@ -57,6 +59,7 @@ class SystemPlan:
         keep_blocks: How many of the newest blocks the ledgers keep; 0 means all.
         rounds: The height at which training ends; 0 means never.
         slowdowns: The slow trainers of an experiment, as ``FACTOR@SHARE``.
+        has_tracker: Whether a service sends the rounds to experiment trackers.
     """
 
     kafka: str
@@ -71,6 +74,7 @@ class SystemPlan:
     keep_blocks: int = 0
     rounds: int = 0
     slowdowns: tuple[str, ...] = ()
+    has_tracker: bool = False
 
     def list_nodes(self) -> list[tuple[str, int]]:
         """Return role and index of every process, in the order of starting."""
@@ -79,6 +83,7 @@ class SystemPlan:
             "validator": len(self.validators),
             "trainer": math.ceil(self.trainers / self.trainers_per_process),
             "explorer": 1 if self.explorer else 0,
+            "tracker": int(self.has_tracker),
         }
         return [(role, index) for role in ROLES for index in range(counts[role])]
 
@@ -218,11 +223,20 @@ def find_sealed_height(root: Path, chain: bytes) -> int:
     return max((seal.height for seal in seals if seal is not None and seal.chain == chain), default=0)
 
 
+def load_plateau(path: Path) -> Plateau | None:
+    """Return a validator's plateau, or None if it has none. A damaged file only delays an early stop."""
+    try:
+        data = read_regular(path, _MAX_HEADERS_BYTES)
+        return None if data is None else decode(Plateau, data)
+    except DataError, RemoteProtocolError:
+        return None
+
+
 def require_more_blocks(root: Path, chain: bytes) -> None:
     """Check that the system's training has not ended, because only a block changes a chain.
 
     Raises:
-        UsageError: The system has reached its last round.
+        UsageError: The system has reached its last round, or has stopped early.
     """
     height = find_sealed_height(root, chain)
     if 0 < load_plan(root).rounds <= height:
@@ -230,6 +244,14 @@ def require_more_blocks(root: Path, chain: bytes) -> None:
             f"Training has ended at block {height}, so no block could change the chain; continue it first with more "
             f"rounds: flobc up --dir {root} --rounds N"
         )
+
+    settings = load_settings(root, load_genesis(root).params)
+    for plateau in filter(None, map(load_plateau, root.glob(f"nodes/validator-*/{PLATEAU_FILE}"))):
+        if (plateau.height, plateau.metric) == (height, settings.monitor) and plateau.exhausts(settings.patience):
+            raise UsageError(
+                f"Training has stopped early at block {height}, so no block could change the chain; continue it first "
+                f"with more patience: flobc up --dir {root} --patience N"
+            )
 
 
 def get_server(root: Path, name: str) -> DetachedProcess:

@@ -1,7 +1,8 @@
 """Define the reports that a run sends to its observers after each round."""
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import Any
 
 from flobc.chain.summary import BlockSummary, TrainerSummary
 from flobc.protocol.consensus.state import ChainState
@@ -24,6 +25,7 @@ class RoundReport:
         virtual_ms: the time on that clock at which the block was certified.
         awake: the number of trainers that were running then, and not resting.
         late: the number of updates that became too late for any block during the round.
+        training_losses: the mean training loss of each update that the block has decided, by the update's id.
     """
 
     block: BlockSummary
@@ -35,19 +37,22 @@ class RoundReport:
     virtual_ms: int = 0
     awake: int = 0
     late: int = 0
+    training_losses: Mapping[bytes, float] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
 class TestReport:
     """Loss of a block's model on the test set, and the task's metrics by name, the most important one first.
 
-    No trainer or validator has the test set. If the run has no valid one, ``is_measured`` is False.
+    No trainer or validator has the test set. If the run has no valid one, ``is_measured`` is False. A run with a
+    tracker also has ``sites``: a row for each site, with ``site``, ``examples``, and the results on its test examples.
     """
 
     height: int
     loss: float
     metrics: Mapping[str, float]
     is_measured: bool = True
+    sites: Sequence[Mapping[str, Any]] = field(default=(), compare=False)
 
     @property
     def accuracy(self) -> float | None:

@@ -19,7 +19,7 @@ from flobc.analysis.sample_masks import MASKS, SampleMasks, save_masks
 from flobc.analysis.site_table import describe_cells, list_cells
 from flobc.analysis.site_tests import SiteTests, build_site_tests, save_site_tests
 from flobc.chain.annotations import Annotations
-from flobc.chain.best_model import describe_best
+from flobc.chain.best_model import describe_best, describe_patience
 from flobc.chain.privacy_spent import compute_spending, describe_spending, describe_uncounted
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import (
@@ -166,7 +166,8 @@ def train(plan: RunPlan, root: Path, moved: Path | None, console: Console) -> Ru
         raise
 
     if result.state.height < plan.settings.rounds:
-        cause = "too few scripts have steps left" if is_over(result.state) else describe_patience(plan.settings)
+        patience = describe_patience(plan.settings.monitor, plan.settings.patience)
+        cause = "too few scripts have steps left" if is_over(result.state) else patience
         console.say(f"The run ended early, because {cause}.")
     return result
 
@@ -244,11 +245,6 @@ def list_warnings(result: RunResult) -> list[str]:
         f"{rate_setting}. If the loss cannot be compared between rounds, as with a queue of earlier examples, "
         "use --scoring alone:metric=accuracy."
     ]
-
-
-def describe_patience(settings: ResolvedSettings) -> str:
-    """Return the reason why a run ends before its last round."""
-    return f"the validators' {settings.monitor} has not improved for {show_count(settings.patience, 'round')}"
 
 
 def print_end(

@@ -14,6 +14,7 @@ from typing import Any
 from flobc.cli.click_extensions import Decorator, bundle, flag, option
 from flobc.cli.shared_options import NAME, PATH
 from flobc.config.parameters import OPTIONS, PARAMETERS, Given, Parameter, list_options
+from flobc.config.run_parameters import RESTART_PARAMETERS
 from flobc.config.value_types import NO_TRAINERS, accept_plain, expand_path, text
 from flobc.errors import UsageError
 from flobc.learning.data.data_files import TABLES, list_chat_files
@@ -31,9 +32,11 @@ _START_FROM = PARAMETERS["start_from"]
 """Its option is among those of the user's own data, because it can decide how that data is read."""
 RUN_PARAMETERS = tuple(item for item in OPTIONS.values() if not item.declared.is_rare and item is not _START_FROM)
 SERVICE_PARAMETERS = tuple(
-    item for item in list_options("system") if item.name not in ("rounds", "attack") and item is not _START_FROM
+    item
+    for item in list_options("system")
+    if item.name not in ("rounds", "attack", *RESTART_PARAMETERS) and item is not _START_FROM
 )
-"""Each command for systems has its own ``--rounds``, and only ``flobc up`` starts attackers."""
+"""Each command for systems has its own ``--rounds``. Only ``flobc up`` starts services, and so takes the others."""
 CHAIN_PARAMETERS = tuple(item for item in SERVICE_PARAMETERS if item.is_of_chain or item.is_steerable)
 """What a plan can change."""
 

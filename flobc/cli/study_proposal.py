@@ -21,7 +21,7 @@ from flobc.cli.run_options import (
 )
 from flobc.cli.shared_options import NAME, SENTENCE
 from flobc.cli.site_location import SiteLocation, ask_site, find_study, read_running, site_options
-from flobc.config.parameters import PARAMETERS, Given
+from flobc.config.parameters import OPTIONS, PARAMETERS, Given
 from flobc.config.value_types import (
     FROM_DATA,
     NO_COMMON_EXAMPLES,
@@ -64,6 +64,11 @@ ANSWER_WITHIN_MS = 7 * 24 * 3_600_000
 _BY_MEMBERS = "the sites that consent are the members; leave it out, or choose them with --sites"
 _REFUSED = {
     **NOT_FOR_SYSTEMS,
+    **{
+        item.flag: f"{reason}; leave it out"
+        for item in OPTIONS.values()
+        if (reason := item.declared.refused.get("study"))
+    },
     **dict.fromkeys(("--trainers", "--validators", "--admission", "--max-trainers", "--max-joins"), _BY_MEMBERS),
     **dict.fromkeys(("--partition", "--validator-partition"), "each site has its own data; leave it out"),
     "--sync": "only bsp counts the sites of a round; leave it out",

@@ -132,7 +132,8 @@ class Parameter:
 
     def explain_refusal(self, purpose: Purpose) -> str | None:
         """Return why the parameter does not serve this purpose, or None if it does."""
-        return self.declared.refused.get("system" if purpose in WITH_SERVICES else purpose)
+        refused = self.declared.refused
+        return refused.get(purpose) or (refused.get("system") if purpose in WITH_SERVICES else None)
 
     def explain_unread(self, values: Given) -> str | None:
         """Return a message that says why this parameter has no effect, or None if it has one.

@@ -20,6 +20,8 @@ Purpose = Literal["run", "simulation", "system", "study"]
 A study is a system that ends for good after its rounds. Other systems run forever, or can be extended.
 """
 WITH_SERVICES: tuple[Purpose, ...] = ("system", "study")
+RESTART_PARAMETERS = ("patience", "monitor", "track")
+"""The parameters that a system gives to its services, and that each ``flobc up`` may change. No genesis has them."""
 Clock = Literal["virtual", "wall"]
 TaskNoise = Literal["secret", "seeded"]
 
@@ -41,7 +43,7 @@ def _declare(
 _RUN = "federation"
 _DATA = "data"
 _MACHINE = "machine"
-_RUNS_FOREVER = "services run until flobc down"
+_AGREED_ROUNDS = "the sites consent to a number of rounds"
 _PER_SERVICE = "each service is configured on its machine"
 
 
@@ -121,9 +123,9 @@ class ResolvedSettings:
     patience: int = _declare(
         _RUN,
         0,
-        "end the run when the validators' median has not improved for this many rounds; 0: never",
+        "end the training when the validators' median has not improved for this many rounds; 0: never",
         node=True,
-        refused={"system": _RUNS_FOREVER},
+        refused={"study": _AGREED_ROUNDS},
     )
     monitor: str = _declare(
         _RUN,
@@ -132,7 +134,7 @@ class ResolvedSettings:
         text("a metric", metavar="NAME"),
         node=True,
         read_if=(unless("patience", "0"),),
-        refused={"system": _RUNS_FOREVER},
+        refused={"study": _AGREED_ROUNDS},
     )
     seed: int = _declare(_RUN, 0, "random seed; the same seed gives the same model", maximum=2**63 - 1)
     task_noise: TaskNoise = _declare(
@@ -206,7 +208,7 @@ class ResolvedSettings:
         "send the metrics to tensorboard, mlflow or wandb, which must be installed; repeatable",
         choice("tensorboard", "mlflow", "wandb"),
         node=True,
-        refused={"system": "Prometheus collects the metrics of services"},
+        refused={"study": "a study's code can reach no tracker"},
     )
     workers: int = _declare(
         _MACHINE,

@@ -43,6 +43,7 @@ class LightFollower(Follower):
         keys: The keys whose part of the state to follow. If there are none, it follows the whole state (CHAIN-47).
         on_next_step: Called on any thread with the newest header, and with the digest of the step that a ledger has
             announced for the next block (CHAIN-65).
+        on_header: Called on the follower's thread with each certified header, before the loop gets its state.
     """
 
     def __init__(
@@ -52,12 +53,14 @@ class LightFollower(Follower):
         scheduler: Scheduler,
         keys: Sequence[bytes] = (),
         on_next_step: Callable[[Header, bytes], None] = lambda _parent, _step: None,
+        on_header: Callable[[Header], None] = lambda _: None,
     ) -> None:
         self.state = build_initial_state(genesis)
         self._ledger = ledger
         self._scheduler = scheduler
         self._keys = keys if len(keys) <= MAX_KEYS else ()  # more do not fit into a request
         self._on_next_step = on_next_step
+        self._on_header = on_header
         self._client = build_light_client(genesis, ledger)
 
         self._on_block: Callable[[ChainState], None] = lambda _: None
@@ -148,6 +151,7 @@ class LightFollower(Follower):
         if fetched is None:
             raise TransientError(f"no ledger has the state of block {block.height} yet", RETRY_S)
 
+        self._on_header(block.header)  # first, so that an error repeats this block
         self._client.follow(block.header, block.certificate)
         state = replace(self._client.build_state(block, fetched.core), unseen_trainers=fetched.num_unseen_trainers)
         self._scheduler.post(lambda: self._set_state(state))

@@ -187,3 +187,23 @@ def build_light_client(genesis: Genesis, ledger: LedgerPeer) -> LightClient:
     """Pin the genesis at ``ledger``, and return a light client that fetches the reconfigurations from there."""
     ledger.pin_genesis(genesis)
     return LightClient(genesis, partial(find_reconfiguration, ledger))
+
+
+def read_certified_headers(
+    genesis: Genesis, ledger: LedgerPeer, first_height: int, end_height: int
+) -> Iterator[Header]:
+    """Yield the headers from ``first_height`` to the one before ``end_height``, as far as the ledgers have them.
+
+    Raises:
+        VerificationError: A header is not certified.
+        TransientError: No ledger answers.
+    """
+    client = build_light_client(genesis, ledger)
+    checkpoint = ledger.get_checkpoint()
+    height = first_height if checkpoint is None else max(first_height, checkpoint.height)
+
+    while height < end_height and (page := ledger.list_blocks(height)[: end_height - height]):
+        for block in page:
+            client.require_certified(block.header, block.certificate)
+            yield block.header
+        height += len(page)

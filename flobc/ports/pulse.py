@@ -19,7 +19,7 @@ class Pulse:
         round_s: How long a round usually takes, or None if that is unknown.
         lacks: What the open round lacks, as a clause, or an empty text if that is unknown.
         is_quiet: Whether the log has no vote or timeout for that round, although it has trainers.
-        is_over: Whether the trainers' own loops have ended (SYNC-27).
+        is_over: Whether the trainers' own loops have ended (SYNC-27), or the training has stopped early.
     """
 
     is_running: bool = True

@@ -18,7 +18,7 @@ The codec ``auto`` needs the model's size, which may need data. So ``fit_to_mode
 
 import dataclasses
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -34,7 +34,7 @@ from flobc.chain.run_directory import (
 from flobc.chain.seeded_keys import derive_operator
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import NO_VALUE, PARAMETERS, TRAINING, Given, expand_arguments, read_values, write_values
-from flobc.config.run_parameters import WITH_SERVICES, Purpose, ResolvedSettings
+from flobc.config.run_parameters import RESTART_PARAMETERS, WITH_SERVICES, Purpose, ResolvedSettings
 from flobc.config.value_types import NO_SIZES, NO_TRAINERS, SHARD_SIZES
 from flobc.errors import DataError, MissingExtraError, ParameterError, UsageError
 from flobc.learning.data.partitioning import BY_SITE, parse_scheme
@@ -61,7 +61,7 @@ from flobc.protocol.genesis import ModelSpec
 from flobc.protocol.params import AUTO, MAX_AGREED_SIZES, MIN_MASKED_UPDATES, ChainParams, get_sizes
 from flobc.protocol.plugin_rules import parse_pinned
 from flobc.protocol.quorum import get_fault_tolerance
-from flobc.protocol.update_protection import validate_protection
+from flobc.protocol.update_protection import validate_loss_reader, validate_protection
 from flobc.text.did_you_mean import suggest
 from flobc.text.formatting import show_count
 
@@ -183,6 +183,8 @@ def _build_settings(
 
     settings = dataclasses.replace(write_values(stored, values.by_name), sources=values.sources)
     validate_protection(settings.params)
+    if purpose != "system":  # a tracker may join any system
+        validate_loss_reader(settings.params)
     if purpose == "simulation" and settings.params.admission.mode == "invite":
         settings = set_members(settings, operator=derive_operator(settings.seed).public_key)
     return settings
@@ -412,6 +414,10 @@ def _derive(values: Given, user_values: Given, suggestions: Given, purpose: Purp
     if purpose != "study" and _has_site_sizes(values):
         yield {"sizes": SHARD_SIZES}, "--partition groups"
 
+    # A tracker of services reads only blocks. Noise and masks are there to hide each update, and its loss with it.
+    if purpose == "system" and values["track"] and not (_is_private(values) or values["secure_aggregation"]):
+        yield {"publish_loss": True}, "--track"
+
     if values["schedule"] != "constant" and ("schedule" in user_values or not values["schedule_rounds"]):
         yield {"schedule_rounds": values["rounds"]}, "--rounds"
 
@@ -579,8 +585,9 @@ def _resolve_resumed(
     }
     for name, value in (task_edits | user_values).items():
         parameter = PARAMETERS[name]
-        # Running services would not notice a new value. They are restarted only for another last round.
-        may_change = name in training_changes or (parameter.node and (purpose == "run" or name == "rounds"))
+        # Running services would not notice a new value. They are restarted only for these few.
+        is_restarted = name == "rounds" or name in RESTART_PARAMETERS
+        may_change = name in training_changes or (parameter.node and (purpose == "run" or is_restarted))
         source = stored_settings.sources.get(name, _FROM_MODEL)
         was_auto = (name, value) == ("codec", AUTO) and source.startswith(_FROM_MODEL)
         # The genesis holds the codec that ``auto`` chose, so asking for ``auto`` again is no change.
@@ -753,6 +760,12 @@ def set_members(
 def set_start(settings: ResolvedSettings, start_from: Path | None) -> ResolvedSettings:
     """Return the settings with another source of the first model."""
     return dataclasses.replace(settings, start_from=start_from)
+
+
+def adopt_values(settings: ResolvedSettings, other: ResolvedSettings, names: Sequence[str]) -> ResolvedSettings:
+    """Return the settings with the values that the user gave for these of their own fields in ``other``."""
+    values = {name: getattr(other, name) for name in names}
+    return dataclasses.replace(settings, **values, sources={**settings.sources, **dict.fromkeys(names, GIVEN)})
 
 
 def end_at(settings: ResolvedSettings, height: int) -> ResolvedSettings:

@@ -1,10 +1,11 @@
-"""Which model of a chain is best by the validators' metrics (CHAIN-35). No block depends on this."""
+"""Which model of a chain is best by the validators' metrics (CHAIN-35), and since when. No block depends on this."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from flobc.errors import UsageError
 from flobc.protocol.blocks import CertifiedHeader, Header
 from flobc.protocol.chain_metric import ChainMetric
+from flobc.protocol.encoding import I64, U64, Key
 from flobc.protocol.genesis import Genesis
 
 LOSS = ChainMetric("loss", higher_is_better=False)
@@ -78,3 +79,39 @@ def choose_best(
 
     best_merit = get_merit(best.child.header, metric)
     return candidate if best_merit is None or merit > best_merit else best
+
+
+@dataclass(frozen=True)
+class Plateau:
+    """For how long the validators' median has not improved.
+
+    Attributes:
+        metric: The name of the median.
+        height: The newest block that was counted.
+        validators: The validators that measured ``merit``.
+        merit: The best value of ``get_merit``, or None if no block has stated one.
+        rounds: How many blocks have stated a value since the best one. An absent value shows no plateau.
+    """
+
+    metric: str
+    height: U64 = 0
+    validators: tuple[Key, ...] = ()
+    merit: I64 | None = None
+    rounds: U64 = 0
+
+    def exhausts(self, patience: int) -> bool:
+        """Return whether a training with this patience ends here. With 0, it never does."""
+        return 0 < patience <= self.rounds
+
+
+def apply_header(plateau: Plateau, header: Header, metric: ChainMetric) -> Plateau:
+    """Return the plateau after a later block. After a gap it begins again, because the gap may hide a better model."""
+    if header.height != plateau.height + 1:
+        plateau = Plateau(metric.name)
+
+    merit = get_merit(header, metric)
+    if merit is None:
+        return replace(plateau, height=header.height)
+    if plateau.merit is None or merit > plateau.merit or header.validators != plateau.validators:
+        return Plateau(metric.name, header.height, header.validators, merit)
+    return replace(plateau, height=header.height, rounds=plateau.rounds + 1)

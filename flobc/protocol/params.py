@@ -361,7 +361,9 @@ class ChainParams:
         False, "mask updates, so that only their sum can be read; then no update is scored"
     )
     publish_loss: bool = declare(
-        False, "let each update state its mean training loss, for a plug-in; anyone can read it", is_rare=True
+        False,
+        "let each update state its mean training loss, for a plug-in or the tracker of services; anyone can read it",
+        is_rare=True,
     )
 
 

@@ -69,11 +69,24 @@ def validate_protection_change(before: ChainParams, after: ChainParams, validato
         validators: The plan's number of validators.
 
     Raises:
-        UsageError: The plan lowers ``min_updates`` under secure aggregation, or fails ``validate_protection``.
+        UsageError: The plan lowers ``min_updates`` under secure aggregation, removes the last plug-in of a chain
+            that publishes losses, or fails ``validate_protection``.
     """
     if after.secure_aggregation and after.sync.min_updates < before.sync.min_updates:
         raise UsageError("Trainers rely on the number of updates in each sum, so no plan can lower --min-updates.")
     validate_protection(after, validators)
+    if list_plugin_rules(before):
+        validate_loss_reader(after)
+
+
+def validate_loss_reader(params: ChainParams) -> None:
+    """Check that a plug-in rule can read the losses that the params publish (PRIV-20).
+
+    Raises:
+        UsageError: There is none.
+    """
+    if params.publish_loss and not list_plugin_rules(params):
+        raise UsageError("Only a plug-in rule reads the trainers' losses here; leave out publish_loss.")
 
 
 def validate_protection(params: ChainParams, validators: int | None = None) -> None:
@@ -84,12 +97,10 @@ def validate_protection(params: ChainParams, validators: int | None = None) -> N
         validators: The number of validators, if it is known.
 
     Raises:
-        UsageError: A param does not work with secure aggregation, or losses are published without need or protection.
+        UsageError: A param does not work with secure aggregation, or losses are published beside noise.
     """
     if params.publish_loss and params.privacy.noise:
         raise UsageError("No noise protects a training loss; leave out publish_loss, or differential privacy.")
-    if params.publish_loss and not list_plugin_rules(params):
-        raise UsageError("Only a plug-in rule reads the trainers' losses; leave out publish_loss.")
 
     if params.secure_aggregation:
         for holds, needed, reason in _list_masking_requirements(params, validators):

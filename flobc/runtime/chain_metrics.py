@@ -40,6 +40,7 @@ from flobc.protocol.messages import (
 )
 from flobc.protocol.names import OTHER
 from flobc.protocol.trust_policies import compute_trust_shares
+from flobc.runtime.early_stopping import EarlyStopping
 
 logger = logging.getLogger(__name__)
 
@@ -320,22 +321,31 @@ def set_initial_chain_metrics(meter: Meter, genesis: Genesis, height: int) -> No
 class StopHeight:
     """The height at which a trainer or validator stops its work (``FLOBC_ROUNDS``); 0 means that it never stops.
 
-    Without the validators of a quorum, no later block can be certified. The finished chain is still served.
+    Without the validators of a quorum, no later block can be certified. The finished chain is still served. With
+    ``early``, the work also stops when that says so.
     """
 
-    def __init__(self, meter: Meter, rounds: int = 0) -> None:
+    def __init__(self, meter: Meter, rounds: int = 0, early: EarlyStopping | None = None) -> None:
         self._meter = meter
+        self._early = early
         self._rounds = rounds
         self._is_reached = False
         meter.set("flobc_finished", 0)
 
     def is_reached(self, height: int) -> bool:
-        """Return whether the chain has all planned blocks. The first time, this is logged and becomes a metric."""
-        if not self._is_reached and 0 < self._rounds <= height:
-            self._is_reached = True
-            self._meter.set("flobc_finished", 1)
+        """Return whether the training has ended. The first time, this is logged and becomes a metric."""
+        if self._is_reached:
+            return True
+
+        if 0 < self._rounds <= height:
             logger.info("finished: the chain has the %d planned blocks", self._rounds)
-        return self._is_reached
+        elif self._early is not None and self._early.has_ended(height):
+            logger.info("finished with block %d: %s", height, self._early.describe())
+        else:
+            return False
+        self._is_reached = True
+        self._meter.set("flobc_finished", 1)
+        return True
 
     def note_trainers(self, state: ChainState) -> None:
         """Show the chain as finished while too few trainers have steps left. A new trainer could continue it."""

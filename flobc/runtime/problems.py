@@ -21,7 +21,9 @@ from flobc.host.documents import read_document
 FILE_NAME = "problems"
 """Name of the file in a service's data directory. It exists only while there are problems."""
 
-Kind = Literal["not-taking-part", "backdoors", "connections", "floods", "log-mismatch", "common-examples-unused"]
+Kind = Literal[
+    "not-taking-part", "backdoors", "connections", "floods", "log-mismatch", "common-examples-unused", "tracking"
+]
 """The kinds of problems, in the order in which they are shown."""
 _OWN_FILES: tuple[Kind, ...] = ("backdoors", "log-mismatch")
 """FLoBC 3.0 kept each kind in a file of its name. A start may not find these two again, so their files are read."""

@@ -5,7 +5,7 @@ import json
 import re
 from collections.abc import Collection
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 from pydantic import BaseModel, Field, Json, ValidationError
 from pydantic_settings import BaseSettings, SettingsConfigDict
@@ -77,6 +77,12 @@ class ServiceSettings(KafkaAccess, ProgramSettings):
 
     data: Path = Field(description="this node's own directory, which must survive restarts")
     traces_file: Path | None = Field(default=None, description="file to append spans to, one JSON object per line")
+    patience: int = Field(
+        default=0,
+        description="end the training when the validators' median has not improved for this many rounds",
+        ge=0,
+    )
+    monitor: str = Field(default="loss", description="the median that PATIENCE watches: loss, or the chain's metric")
 
 
 class LearnerSettings(ServiceSettings):
@@ -289,11 +295,24 @@ class ExplorerSettings(ProgramSettings):
         return self.web_certificate, self.web_key
 
 
+class TrackerSettings(ProgramSettings):
+    """The settings of the program that sends a chain's rounds to experiment trackers."""
+
+    track: tuple[Literal["tensorboard", "mlflow", "wandb"], ...] = Field(
+        description='JSON list of trackers, such as ["mlflow"]', min_length=1
+    )
+    ledgers: str = Field(description="gRPC addresses of ledgers, HOST:PORT,HOST:PORT")
+    data: Path = Field(description="directory of TensorBoard's files and the runs' ids, which must survive restarts")
+    sites: File = Field(default=None, description="JSON file with sites, as for the explorer")
+    rounds: int = Field(default=0, description="height at which training ends; 0: it has no end", ge=0)
+
+
 SETTINGS_BY_ROLE: dict[str, type[ProgramSettings]] = {
     "trainer": TrainerSettings,
     "validator": ValidatorSettings,
     "ledger": LedgerSettings,
     "explorer": ExplorerSettings,
+    "tracker": TrackerSettings,
 }
 
 

@@ -207,6 +207,7 @@ def _validate_rules(proposal: Proposal, version: FederationVersion) -> None:
     counts_sites = params.sync.scheme == "bsp" and params.sync.min_updates == proposal.min_sites
     require(counts_sites, "a study needs the scheme bsp, with its minimum of sites as min_updates")
     require(not list_plugin_rules(params), "a study cannot have plug-in rules, because stewards would not see them")
+    require(not params.publish_loss, "a study cannot publish the sites' training losses")
 
     # The nodes' keys are not known yet, so the genesis is checked with stand-ins.
     invited_keys = {card.name: card.key for card in version.cards if card.name in proposal.sites}

@@ -44,11 +44,15 @@ def test_the_smallest_system_makes_a_chain_that_verifies_after_it_has_stopped(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Every service and server once. No deadline can pass, so the speed of the machine does not matter."""
-    options = ("--task", "examples.numpy_task:task", "--trainers", "1", "--validators", "1", "--rounds", "2")
-    system = WholeSystem(tmp_path / "chain", (*options, "--round-timeout", "3600s"), ledgers=1)
+    options = ("--task", "examples.numpy_task:task", "--trainers", "1", "--validators", "1", "--rounds", "9")
+    without_progress = ("--learning-rate", "1e-10", "--patience", "1")  # block 2 states the same loss as block 1
+    system = WholeSystem(tmp_path / "chain", (*options, *without_progress, "--round-timeout", "3600s"), ledgers=1)
     with running(system, system.up_like_a_user):
         system.wait_for_height(2)
         ((_, head),) = system.read_heads()
+        assert main(["chain", "watch", str(system.root)]) == 0
+        assert main(["status", str(system.root)]) == 0
+        assert "The training has ended with block 2." in capsys.readouterr().out
     report = verify(system.root, full=True)  # from Kafka's files
     assert (report.head, report.recomputed) == (head, (1, 2))
     assert main(["verify", str(system.root)]) == 0

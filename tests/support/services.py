@@ -6,6 +6,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -33,6 +34,7 @@ from flobc.node.payload_encryption import PayloadReader
 from flobc.node.peer_fetching import FetchedModels
 from flobc.node.trainer import TrainerContext, TrainerSpec
 from flobc.node.validator_jobs import LocalScorer
+from flobc.ports.ledger_client import read_certified_headers
 from flobc.ports.stores import ReadingStores
 from flobc.ports.telemetry import NO_TRACES, Meter, Tracer
 from flobc.preparation.genesis_builder import prepare_chain
@@ -44,6 +46,7 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Join, UpdateHeader, read_record
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc.runtime.chain_metrics import StopHeight
+from flobc.runtime.early_stopping import EarlyStopping
 from flobc.runtime.event_loop import UPDATE_PARTITIONS, EventLoop, Topics
 from flobc.runtime.health_issues import HealthIssues
 from flobc.runtime.log_start_position import Snapshots, find_validator_start
@@ -93,8 +96,8 @@ class SilentUpdates:
 class PausingStopHeight(StopHeight):
     """Also keeps trainers from working while the chain is at the simulation's ``pause_height``."""
 
-    def __init__(self, meter: Meter, simulation: ServiceSimulation) -> None:
-        super().__init__(meter, simulation.chain.limit_rounds(simulation.rounds))
+    def __init__(self, meter: Meter, simulation: ServiceSimulation, early: EarlyStopping) -> None:
+        super().__init__(meter, simulation.chain.limit_rounds(simulation.rounds), early)
         self._simulation = simulation
 
     def is_reached(self, height: int) -> bool:
@@ -150,6 +153,7 @@ class ServiceSimulation:
         self.keeps_best = False
         self.rests = False
         self.rounds = 0
+        self.patience = 0
         self.pause_height = sys.maxsize
         self.min_interval_ms = 0
         self.keeps_updates = False
@@ -274,6 +278,9 @@ class ServiceSimulation:
             rounds=self.rounds,
             reading=reading,
             best_path=self.directory / f"best-{index}" if self.keeps_best else None,
+            early_stopping=EarlyStopping(
+                self.genesis, loop.metrics, self.patience, path=self.directory / f"plateau-{index}"
+            ),
             rest_directory=self.directory / f"validator-{index}" if self.rests else None,
         )
 
@@ -330,7 +337,10 @@ class ServiceSimulation:
         ]
 
         def run(loop: EventLoop) -> None:
-            follower = LightFollower(self.genesis, ledger, loop.scheduler, list_keys_to_follow(self.chain, specs))
+            read_headers = partial(read_certified_headers, self.genesis, ledger)
+            early = EarlyStopping(self.genesis, loop.metrics, self.patience, read_headers=read_headers)
+            keys = list_keys_to_follow(self.chain, specs)
+            follower = LightFollower(self.genesis, ledger, loop.scheduler, keys, on_header=early.add)
             updates = self.open_topics().updates
             storages = [self.open_storage(index) for index in indices]
             if not restore_last_headers([storage.signed for storage in storages], follower.state.chain, updates, loop):
@@ -347,7 +357,7 @@ class ServiceSimulation:
                 updates,
                 follower,
                 loop,
-                pace=Pace(PausingStopHeight(loop.metrics, self), self.min_interval_ms, self.keeps_updates),
+                pace=Pace(PausingStopHeight(loop.metrics, self, early), self.min_interval_ms, self.keeps_updates),
                 monitors=monitors,
                 batching=BatchedTraining(engine, loop.scheduler) if batched else None,
             )

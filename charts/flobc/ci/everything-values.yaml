@@ -1,5 +1,12 @@
 # Every extension point, and everything for a Prometheus operator.
-image: {registry: registry.example.org/flobc/, tag: 1.2.3, pullPolicy: Always, pullSecrets: [registry]}
+image:
+  registry: registry.example.org/flobc/
+  tag: 1.2.3
+  pullPolicy: Always
+  pullSecrets: [registry]
+  references: {tracker: registry.example.org/flobc/flobc-tracker:1.2.3}
+patience: 5
+monitor: accuracy
 data: {existingClaim: data-sets}
 genesis: {admission: open}
 trainers: &more
@@ -19,6 +26,11 @@ trainers: &more
 validators: *more
 ledgers: *more
 explorer: *more
+tracker:
+  <<: *more
+  to: [mlflow, tensorboard]
+  ports: [5000]
+  extraEnv: [{name: MLFLOW_TRACKING_URI, value: "http://mlflow.learning:5000"}]
 kafka:
   bundled: &placed
     podLabels: {team: learning}

@@ -22,9 +22,10 @@ grpc: {{ $name }}-grpc-certificate
 {{- define "flobc.grpcLogin" -}}
 {{- $grpc := .root.Values.grpc -}}
 {{- $generated := (include "flobc.generatedSecrets" .root | fromYaml).grpc -}}
-{{- if get $grpc.tls .role -}}
-{{- dict "existingSecret" (get $grpc.tls .role) "ca" $grpc.ca | toYaml -}}
-{{- else if and $generated (hasKey $grpc.tls .role) -}}
+{{- $role := eq .role "tracker" | ternary "explorer" .role -}}{{/* both only read from ledgers */}}
+{{- if get $grpc.tls $role -}}
+{{- dict "existingSecret" (get $grpc.tls $role) "ca" $grpc.ca | toYaml -}}
+{{- else if and $generated (hasKey $grpc.tls $role) -}}
 {{- dict "existingSecret" $generated "ca" (dict "key" "ca.crt") | toYaml -}}
 {{- end -}}
 {{- end -}}

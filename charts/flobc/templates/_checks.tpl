@@ -13,6 +13,7 @@
 {{- include "flobc.checkCounts" . -}}
 {{- include "flobc.checkGenesis" . -}}
 {{- include "flobc.checkServers" . -}}
+{{- include "flobc.checkTracker" . -}}
 {{- include "flobc.checkAccess" . -}}
 {{- include "flobc.checkArchive" . -}}
 {{- include "flobc.checkObjects" . -}}
@@ -160,7 +161,7 @@
 {{- define "flobc.checkPods" -}}
 {{- $values := .Values -}}
 {{- $monitoring := $values.monitoring.bundled -}}
-{{- $pods := pick $values "trainers" "validators" "ledgers" "explorer" "genesis" -}}
+{{- $pods := pick $values "trainers" "validators" "ledgers" "explorer" "tracker" "genesis" -}}
 {{- $pods = merge $pods (dict "kafka.bundled" $values.kafka.bundled "redis.bundled" $values.redis.bundled) -}}
 {{- $pods = merge $pods (dict "monitoring.bundled.prometheus" $monitoring.prometheus "monitoring.bundled.grafana" $monitoring.grafana) -}}
 {{- range $values.trainers.groups -}}
@@ -189,9 +190,30 @@
 {{- end -}}
 {{- end -}}
 
+{{/* A tracker that could not start, or would keep its metrics in its pod. */}}
+{{- define "flobc.checkTracker" -}}
+{{- $values := .Values -}}
+{{- if and (ne $values.monitor "loss") (not $values.patience) -}}
+{{- fail (printf "monitor is %s, but patience is 0, so nothing watches it; set patience, or omit monitor." $values.monitor) -}}
+{{- end -}}
+{{- with $values.tracker.to -}}
+{{- if not (or $values.image.references.tracker $values.image.references.trainer) -}}
+{{- fail (printf "tracker.to has %s, which FLoBC's own images lack; set image.references.tracker to an image with it (flobc docs tracking)." (first .)) -}}
+{{- end -}}
+{{- if not (include "flobc.ledgerAddresses" $) -}}
+{{- fail "tracker.to needs ledgers, but ledgers.replicas is 0 and ledgers.external is empty; set one of them, or omit tracker.to." -}}
+{{- end -}}
+{{- $given := list -}}
+{{- range $values.tracker.extraEnv }}{{ $given = append $given .name }}{{ end -}}
+{{- if and (has "mlflow" .) (not (has "MLFLOW_TRACKING_URI" $given)) -}}
+{{- fail "tracker.to has mlflow, but nothing names its server; add MLFLOW_TRACKING_URI to tracker.extraEnv." -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* Volumes and mounts that contradict each other or the chart's own. */}}
 {{- define "flobc.checkMounts" -}}
-{{- range $role, $pod := pick .Values "trainers" "validators" "ledgers" "explorer" -}}
+{{- range $role, $pod := pick .Values "trainers" "validators" "ledgers" "explorer" "tracker" -}}
 {{- $names := list "addresses" "chain" "code" "data" "data-sets" "invitation" "keys" "scripts" "shared-memory" "tmp" -}}
 {{- $paths := list "/addresses" "/app" "/chain" "/data" "/data-sets" "/dev/shm" "/tmp" -}}
 {{- range list "explorer" "grpc" "grpc-ca" "kafka" "kafka-ca" "kafka-token" "kafka-token-ca" "redis" "redis-ca" -}}
@@ -405,7 +427,8 @@
 {{- define "flobc.checkAccess" -}}
 {{- $values := .Values -}}
 {{- $kafka := $values.kafka.external -}}
-{{- $roles := without (include "flobc.roles" . | fromYamlArray) "kafka" "redis" "prometheus" "grafana" "test" -}}
+{{- $roles := without (include "flobc.roles" . | fromYamlArray) "kafka" "redis" "prometheus" "grafana" "test" "tracker" -}}
+{{- if .Values.tracker.to }}{{ $roles = append $roles "explorer" }}{{ end -}}{{/* the tracker has its certificate */}}
 {{- if and $kafka.saslMechanism (not (hasPrefix "sasl" $kafka.security)) -}}
 {{- fail (printf "kafka.external.saslMechanism is set, but kafka.external.security is %s, which uses no password; set security to sasl_ssl, or omit the mechanism." $kafka.security) -}}
 {{- end -}}

@@ -12,6 +12,9 @@
 {{- if .Values.explorer.enabled }}
 - explorer
 {{- end }}
+{{- if .Values.tracker.to }}
+- tracker
+{{- end }}
 {{- if eq .Values.kafka.mode "bundled" }}
 - kafka
 {{- end }}
@@ -36,6 +39,8 @@
 - {from: ledger, to: redis, port: 6379}
 - {from: ledger, to: validator, port: 7000}
 - {from: explorer, to: ledger, port: 7000}
+- {from: tracker, to: ledger, port: 7000}
+- {from: tracker, to: trackers}
 - {from: ledger, to: store}
 - {from: trainer, to: collector}
 - {from: validator, to: collector}
@@ -93,6 +98,8 @@
 {{- $ports = $values.networkPolicy.kubernetesPorts -}}
 {{- else if eq .role "proxy" -}}
 {{- $ports = $values.networkPolicy.proxyPorts -}}
+{{- else if eq .role "trackers" -}}
+{{- $ports = $values.tracker.ports -}}
 {{- end -}}
 {{- uniq $ports | toYaml -}}
 {{- end -}}

@@ -33,6 +33,8 @@ flobc/{{ hasKey . "volume" | ternary "party" "group" }}: {{ .name | quote }}
 {{- $image := .root.Values.image -}}
 {{- if get $image.references .role -}}
 {{- get $image.references .role -}}
+{{- else if eq .role "tracker" -}}
+{{- $image.references.trainer -}}
 {{- else -}}
 {{- with $image.registry -}}{{ trimSuffix "/" . }}/{{- end -}}
 flobc-{{ .role }}:{{ $image.tag | default .root.Chart.AppVersion }}
@@ -43,7 +45,7 @@ flobc-{{ .role }}:{{ $image.tag | default .root.Chart.AppVersion }}
 {{- define "flobc.options" -}}
 {{- $values := .root.Values -}}
 {{- $all := dict "trainer" $values.trainers "validator" $values.validators "ledger" $values.ledgers -}}
-{{- $all = merge $all (dict "explorer" $values.explorer "kafka" $values.kafka.bundled "redis" $values.redis.bundled) -}}
+{{- $all = merge $all (dict "explorer" $values.explorer "tracker" $values.tracker "kafka" $values.kafka.bundled "redis" $values.redis.bundled) -}}
 {{- $options := get $all .role | default dict -}}
 {{- if has .role (list "genesis" "reconfiguration") -}}
 {{- /* They run the validators' image, and one of them binds the first validator's volume to its node or zone. */ -}}

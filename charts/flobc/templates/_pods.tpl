@@ -38,6 +38,10 @@ topologySpreadConstraints:
 {{- if ne .role "trainer" }}
 - {name: FLOBC_LISTEN, value: "[::]:7000"}
 {{- end }}
+{{- if .root.Values.patience }}
+- {name: FLOBC_PATIENCE, value: {{ .root.Values.patience | int64 | quote }}}
+- {name: FLOBC_MONITOR, value: {{ .root.Values.monitor | quote }}}
+{{- end }}
 - {name: FLOBC_METRICS, value: "[::]:9100"}
 - {name: FLOBC_LOG_LEVEL, value: {{ .root.Values.logLevel | quote }}}
 {{ include "flobc.threadsVariable" . }}

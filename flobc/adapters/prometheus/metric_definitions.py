@@ -47,8 +47,9 @@ SERVICE = (
     ),
     Metric("flobc_ready", "1 when the service has caught up and does its work."),
     Metric(
-        "flobc_finished", "1 when the chain has all planned blocks or its scripts have finished, so work has stopped."
+        "flobc_finished", "1 when the chain has all planned blocks, has stopped early or its scripts have finished."
     ),
+    Metric("flobc_stopped_early", "1 when FLOBC_PATIENCE has ended the training; absent without it."),
     Metric("flobc_resting", "1 while a validator rests, because the model has converged; absent without FLOBC_REST."),
     Metric(
         "flobc_nodes_hindered", "Nodes of this service that do not take part in the chain; the service's log says why."

@@ -220,8 +220,13 @@ def _follow_with_names(
                 annotations = dataclasses.replace(annotations, names=read_names(newest_reader))
 
         yield describe_with_names(reader.genesis, block, annotations)
-        if until is not None and block.height >= until:
+        if (until is not None and block.height >= until) or _has_ended_with(reader, block.height):
             return
+
+
+def _has_ended_with(reader: ChainReader, height: int) -> bool:
+    """Return whether the ledgers say that the training has ended before its last round, with this block."""
+    return reader.is_served and reader.read_pulse().is_over and reader.read_height() <= height
 
 
 def find_end(until: int | None, path: Path | None, height: int, rounds: int | None) -> int | None:

@@ -5,6 +5,7 @@ from contextlib import closing
 from dataclasses import asdict
 from pathlib import Path
 
+from flobc.adapters.experiment_trackers import require_installed
 from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.chain.local_system_directory import (
     SystemPlan,
@@ -28,11 +29,12 @@ from flobc.cli.run_options import (
 )
 from flobc.cli.shared_options import system_option
 from flobc.config.parameters import PARAMETERS, Given
+from flobc.config.run_parameters import RESTART_PARAMETERS, ResolvedSettings
 from flobc.config.value_types import text, whole
 from flobc.errors import DataError, TransientError, UsageError
 from flobc.explorer.login import build_link
 from flobc.extras import has_extra
-from flobc.ops.local.system import create_system, start_system, stop_system
+from flobc.ops.local.system import change_system, create_system, start_system, stop_system
 from flobc.ops.local.system_secrets import ensure_explorer_password
 from flobc.preparation.resolve import describe_codec, resolve
 from flobc.protocol.configuration import Configuration
@@ -85,7 +87,7 @@ _REFUSED = {flag: reason for flag, reason in NOT_FOR_SYSTEMS.items() if flag != 
     multiple=True,
     section="attacks",
 )
-@parameter_options((*SERVICE_PARAMETERS, PARAMETERS["attack"]))
+@parameter_options((*SERVICE_PARAMETERS, *(PARAMETERS[name] for name in ("attack", *RESTART_PARAMETERS))))
 @own_data_options
 def up(
     root: Path,
@@ -111,7 +113,7 @@ def up(
     with lock_directory(root):
         # An existing system is started again with its stored settings. Otherwise, a new system is created first.
         if is_run_directory(root):
-            require_same_settings(
+            settings = require_same_settings(
                 root,
                 given,
                 ledgers=ledgers,
@@ -120,9 +122,12 @@ def up(
                 forget_updates=forget_updates,
                 slowdowns=slowdowns,
             )
+            _require_trackers(settings)
+            change_system(root, settings)
             mark_own(root)  # later commands may run the code that this directory names, without --task
         else:
             settings, task = resolve(given, purpose="system")
+            _require_trackers(settings)
             create_system(root, settings, task, ledgers or 1, slowdowns=slowdowns)
 
         if explorer is None:
@@ -164,18 +169,38 @@ def _refuse_unusable_settings(slowdowns: tuple[str, ...], trainers_per_process: 
         )
 
 
+def _require_trackers(settings: ResolvedSettings) -> None:
+    for name in settings.track:
+        require_installed(name)
+
+
+def _describe_tracking(root: Path, settings: ResolvedSettings) -> str:
+    """Return where the rounds go, and who can read the training loss."""
+    trackers = [
+        f"{name} ({root / 'nodes/tracker-0' / name})" if name == "tensorboard" else name for name in settings.track
+    ]
+    if settings.params.publish_loss:
+        loss = "For its training loss, each update states its own, to all who can read the blocks"
+    else:
+        loss = "It gets no training loss, because the chain does not have --publish-loss"
+    return f"Tracking: {', '.join(trackers)}. {loss}."
+
+
 def _print_system(root: Path, plan: SystemPlan, console: Console) -> None:
     """Print the addresses of a running system, and what to do next."""
     explorer = build_link(f"http://{plan.explorer}", ensure_explorer_password(root)) if plan.explorer else None
     genesis = load_genesis(root)
+    settings = load_settings(root, genesis.params)
     traffic = compute_traffic(genesis, len(genesis.validators))
     data = {"directory": str(root), "processes": list_processes(root), "explorer": explorer, "traffic": asdict(traffic)}
 
     lines = [
         f"The system in {root} is running: Kafka {plan.kafka}, Redis {plan.redis}, ledger {plan.ledgers[0]}.",
-        f"Codec: {describe_codec(load_settings(root, genesis.params))}.",
+        f"Codec: {describe_codec(settings)}.",
         f"Traffic: {traffic}.",
     ]
+    if settings.track:
+        lines.append(_describe_tracking(root, settings))
     if explorer:
         lines.append(f"Open it in a browser: {explorer}")
     lines.append(f"Show its state with: flobc status {root}   Stop it with: flobc down --dir {root}")
@@ -191,8 +216,11 @@ def require_same_settings(
     keep_blocks: int | None,
     forget_updates: bool,
     slowdowns: tuple[str, ...],
-) -> None:
+) -> ResolvedSettings:
     """Check that a stored system has the settings that the user gave. An option that was not given fits any.
+
+    Returns:
+        The system's settings, with the user's values of those that may change.
 
     Raises:
         UsageError: If a setting differs, or the directory holds a run.
@@ -202,13 +230,12 @@ def require_same_settings(
 
     # ``resolve`` raises if a parameter differs from the stored one.
     if not is_system_directory(root):  # the chain exists, but its services were never started
-        resolve(given, directory=root, purpose="system")
-        return
+        return resolve(given, directory=root, purpose="system").settings
 
     plan = load_plan(root)
     # Scaling changes the number of trainers, so that number is compared with the system's plan below.
     other_parameters = {name: value for name, value in given.items() if name != "trainers"}
-    resolve(other_parameters, directory=root, purpose="system", in_force=read_configuration(root, given))
+    settings, _ = resolve(other_parameters, directory=root, purpose="system", in_force=read_configuration(root, given))
 
     if given.get("trainers") not in (None, plan.trainers):
         raise UsageError(
@@ -231,6 +258,7 @@ def require_same_settings(
         raise UsageError(
             f"The system in {root} has --slowdown {stored_slowdowns}; leave --slowdown out, or choose another --dir."
         )
+    return settings
 
 
 def read_configuration(root: Path, given: Given) -> Configuration | None:

@@ -30,6 +30,7 @@ from flobc.chain.reconfiguration import Changes, build_plan, send_approvals, wai
 from flobc.chain.run_directory import load_genesis
 from flobc.errors import FlobcError, TransientError, UsageError
 from flobc.learning.task_api.train_settings import decode_budget, decode_train_settings
+from flobc.learning.user_code.task_names import is_script
 from flobc.ops.k8s_jobs.connection import open_namespace
 from flobc.ops.k8s_jobs.genesis import FIRST_OPTIONS, OPTIONS, ROUNDS, create_chain, require_keys, write_private
 from flobc.ops.k8s_jobs.release_values import read_release_values
@@ -198,6 +199,12 @@ class _Upgrade:
             raise UsageError(
                 f"Training has ended at block {state.height}, so no block could change the chain; raise rounds in an "
                 "upgrade of its own first."
+            )
+        # A new trainer can continue a chain whose scripts have finished.
+        if not is_script(state.genesis.task) and self.ledger.get_pulse().is_over:
+            raise UsageError(
+                f"Training has stopped early at block {state.height}, so no block could change the chain; raise "
+                "patience in an upgrade of its own first."
             )
 
 

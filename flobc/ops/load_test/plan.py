@@ -10,6 +10,7 @@ from pydantic import model_validator
 from flobc.adapters.filesystem.text_files import load_text
 from flobc.config.file_validation import FileModel, build_model, parsed, read_model
 from flobc.config.parameters import Given, list_options, read_values
+from flobc.config.run_parameters import RESTART_PARAMETERS
 from flobc.config.value_types import ValueType, number, text, whole
 from flobc.config.yaml_loader import SourceFile, parse_document
 from flobc.errors import UsageError
@@ -24,7 +25,8 @@ _SYSTEM: dict[str, ValueType] = {
     **{
         item.name: item.kind
         for item in list_options("system")
-        if item.name not in ("trainers", "validators", "rounds")  # the steps set these
+        # The steps set the first three, and nothing may end or slow the measured training.
+        if item.name not in ("trainers", "validators", "rounds", *RESTART_PARAMETERS)
     },
 }
 

@@ -10,6 +10,7 @@
     DIR/best/                          the best model at the last stop
     DIR/archive/                       the older blocks, with --keep-blocks
     DIR/shards.json                    the number of examples in each shard
+    DIR/nodes/tracker-0/               with --track: TensorBoard's files, and the ids of the trackers' runs
     DIR/common-examples.npz            the examples that all validators get, if the chain has any
 
 ``DIR/system.json`` is written before the first process starts, so ``flobc down`` and the next ``flobc up`` find what an
@@ -55,11 +56,12 @@ from flobc.chain.run_directory import (
     load_genesis,
     load_settings,
     save_genesis_and_settings,
+    save_settings,
     validate_room_for_system,
 )
 from flobc.config.attack_notation import choose_attackers, choose_slowdowns, split_share
 from flobc.config.process_names import INDEX
-from flobc.config.run_parameters import ResolvedSettings
+from flobc.config.run_parameters import RESTART_PARAMETERS, ResolvedSettings
 from flobc.config.value_types import SHARD_SIZES
 from flobc.errors import FlobcError, UsageError
 from flobc.learning.frameworks.thread_limits import THREADS_VARIABLE, count_training_threads
@@ -85,10 +87,11 @@ from flobc.preparation.data_shards import warn_of_small_shards
 from flobc.preparation.genesis_builder import RequireRoom, list_first_vectors, prepare_chain, state_budget
 from flobc.preparation.member_names import NO_NAMES, GivenNames
 from flobc.preparation.node_learners import open_learners
-from flobc.preparation.resolve import note_codec_reason
+from flobc.preparation.resolve import adopt_values, note_codec_reason
 from flobc.preparation.run_sites import list_sites, name_sites
 from flobc.preparation.stored_encoding import record_data
 from flobc.preparation.unserved_sites import require_decisions
+from flobc.protocol.best_model import get_monitored
 from flobc.protocol.genesis import get_chain_id, validate_admission
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import list_plugin_rules
@@ -102,6 +105,7 @@ from flobc.runtime.settings import (
     LedgerSettings,
     ProgramSettings,
     ServiceSettings,
+    TrackerSettings,
     TrainerSettings,
     ValidatorSettings,
     build_variables,
@@ -113,6 +117,7 @@ logger = logging.getLogger(__name__)
 
 LEARNERS = ("trainer", "validator")
 EXPERIMENTAL_TRAINER = "flobc_trainer.experimental"
+TRACKER = "flobc.ops.tracker"
 START_S = 120.0
 RECORD_S = 3.0
 INVITATION = "invitation"
@@ -178,6 +183,7 @@ def create_system(
     trainers = tuple(ensure_key(root, "trainer", index) for index in range(settings.trainers))
     validators = tuple(ensure_key(root, "validator", index) for index in range(settings.validators))
     prepared = prepare_chain(settings, workload, (trainers, validators), shards, names, require_room=require_room)
+    get_monitored(prepared.genesis, settings.monitor)  # raises for an unknown metric
     if learners is not None:
         require_decisions(prepared, learners, can_leave_out=False)
         warn_of_small_shards(shards, prepared.genesis)
@@ -207,6 +213,26 @@ def ensure_key(root: Path, role: str, index: int) -> Identity:
     path = root / "nodes" / f"{role}-{index}" / "key"
     path.parent.mkdir(parents=True, exist_ok=True)
     return load_key_file(path) if path.exists() else create_key_file(path)
+
+
+def change_system(root: Path, wanted: ResolvedSettings) -> None:
+    """Store the values of ``RESTART_PARAMETERS`` in ``wanted``, and stop the services that must start with them.
+
+    Raises:
+        UsageError: If the chain lacks the monitored metric.
+    """
+    genesis = load_genesis(root)
+    stored = load_settings(root, genesis.params)
+    changed = [name for name in RESTART_PARAMETERS if getattr(wanted, name) != getattr(stored, name)]
+    if not changed:
+        return
+    get_monitored(genesis, wanted.monitor)
+
+    # The services stop first, so that an interrupted command leaves none with the old values.
+    if is_system_directory(root):
+        roles = ("tracker",) if changed == ["track"] else ("tracker", *LEARNERS, "ledger")
+        stop_processes([get_process(root, *node) for node in load_plan(root).list_nodes() if node[0] in roles])
+    save_settings(root, adopt_values(stored, wanted, changed))
 
 
 def start_system(
@@ -266,6 +292,7 @@ def start_system(
 
     plan = _start_servers(root, load_plan(root), say)
     plan = _apply_options(root, plan, explorer=explorer, traces=traces, rounds=rounds)
+    plan = dataclasses.replace(plan, has_tracker=bool(settings.track))
     save_plan(root, plan)
     if plan.explorer:
         ensure_explorer_password(root)
@@ -320,8 +347,11 @@ def start_nodes(root: Path, settings: ResolvedSettings, plan: SystemPlan, nodes:
     """Start those of the services, given as role and index, that do not run. Do not wait until they are ready."""
     register_system(root, plan)
     # Trainers and validators start last, so that the other services do not inherit their import of torch.
-    ordered = sorted(nodes, key=lambda node: node[0] in LEARNERS)
+    ordered = sorted((node for node in nodes if node[0] != "tracker"), key=lambda node: node[0] in LEARNERS)
     start_together([_build_launch(root, settings, plan, *node) for node in ordered], load_genesis(root))
+
+    if ("tracker", 0) in nodes and get_process(root, "tracker", 0).pid is None:  # it shares no library with the others
+        start_node(root, settings, plan, "tracker", 0)
 
 
 def start_node(root: Path, settings: ResolvedSettings, plan: SystemPlan, role: str, index: int) -> None:
@@ -337,7 +367,7 @@ def start_node(root: Path, settings: ResolvedSettings, plan: SystemPlan, role: s
 def _build_launch(root: Path, settings: ResolvedSettings, plan: SystemPlan, role: str, index: int) -> Launch:
     """Return the program and the variables of one service. Trainers that attack or are slow get another program."""
     require_startable(root)
-    program = f"flobc_{role}"
+    program = TRACKER if role == "tracker" else f"flobc_{role}"
     environment = _build_environment(root, settings, plan, role, index)
 
     if role == "trainer":
@@ -383,7 +413,9 @@ def stop_system(root: Path, say: Say) -> list[str]:
     if is_served(root):
         _wait_until_recorded(root, plan.ledgers)
 
-    killed += stop_processes([get_process(root, *node) for node in nodes if node[0] not in LEARNERS])
+    # The tracker reads the last rounds from the ledgers.
+    killed += stop_processes([get_process(root, *node) for node in nodes if node[0] == "tracker"])
+    killed += stop_processes([get_process(root, *node) for node in nodes if node[0] in ("ledger", "explorer")])
     return killed + stop_servers(root)
 
 
@@ -458,6 +490,16 @@ def _build_environment(
     variables = build_variables(ProgramSettings, genesis=root / "genesis", allow_rules=allowed_rules)
     variables |= build_access_variables(root, role)
 
+    sites = root / SITE_NODES if (root / SITE_NODES).exists() else None
+    if role == "tracker":
+        return variables | build_variables(
+            TrackerSettings,
+            track=list(settings.track),
+            data=node,
+            ledgers=",".join(plan.ledgers),
+            rounds=plan.rounds,
+            sites=sites,
+        )
     if role == "explorer":
         return variables | build_variables(
             ExplorerSettings,
@@ -465,7 +507,7 @@ def _build_environment(
             ledgers=",".join(plan.ledgers),
             listen=plan.explorer,
             rounds=plan.rounds,
-            sites=root / SITE_NODES if (root / SITE_NODES).exists() else None,
+            sites=sites,
             experiment=dict(find_annotations(root).experiment) or None,
         )
 
@@ -473,6 +515,8 @@ def _build_environment(
         ServiceSettings,
         data=node,
         kafka=plan.kafka,
+        patience=settings.patience,
+        monitor=settings.monitor,
         # The files of the system's own broker are read by their names without a prefix.
         kafka_topic_prefix="" if (root / "kafka").is_dir() else None,
         traces_file=root / "traces" / f"{node.name}.jsonl" if plan.traces else None,

@@ -58,7 +58,7 @@ def build_access_variables(root: Path, role: str) -> dict[str, str]:
     # An empty variable hides one of the user's, which is meant for another server.
     if role == "explorer":
         variables |= build_variables(ExplorerSettings, web_password_file=root / _EXPLORER / PASSWORD)
-    elif (root / "kafka" / PASSWORD).exists():
+    elif role != "tracker" and (root / "kafka" / PASSWORD).exists():
         variables |= build_variables(
             ServiceSettings,
             kafka_security="sasl_plaintext",

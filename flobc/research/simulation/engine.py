@@ -27,6 +27,7 @@ from flobc.chain.run_directory import Stores
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import DataError, FlobcError, UsageError
 from flobc.host.process_memory import limit_kept_memory
+from flobc.learning.data.site_results import measure_sites
 from flobc.learning.frameworks.thread_limits import limited_threads, prepare_worker
 from flobc.learning.learners.port import Learner, Learners
 from flobc.learning.privacy.accountant import count_affordable
@@ -48,7 +49,7 @@ from flobc.numerics.thread_pool import available_cores, inline
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import LazyChunks, Payload
 from flobc.preparation.genesis_builder import PreparedChain, list_first_vectors
-from flobc.protocol.best_model import BestModel, choose_best, get_merit, get_monitored
+from flobc.protocol.best_model import BestModel, Plateau, apply_header, choose_best, get_monitored
 from flobc.protocol.consensus.presence import is_over
 from flobc.protocol.consensus.state import ChainState, build_initial_state, exceeds_norm_bound
 from flobc.protocol.messages import Announcement, Join, UpdateHeader, compute_update_id
@@ -193,7 +194,7 @@ class SimulationEngine:
         self._rounds = 0
         self._parent_header = self.state.head.certified_header
         self.best: BestModel | None = None
-        self._num_measured_since_best = 0
+        self._plateau = Plateau(settings.monitor)
 
     @property
     def state(self) -> ChainState:
@@ -319,6 +320,7 @@ class SimulationEngine:
             speeds=self.speeds,
             pool=TrainingPool(engine, self.clock, is_virtual=self._is_virtual),
             publish=self._publish,
+            on_trained=self.collector.on_trained,
             on_abandoned=self.collector.on_abandoned,
             ask_to_join=self._ask_to_join,
             announce=self._announce,
@@ -596,12 +598,8 @@ class SimulationEngine:
 
     def _record_block(self, state: ChainState) -> None:
         """Store the newest block, and update the best model and the choice of models that are retained."""
-        best = choose_best(self.best, self._parent_header, state.head.certified_header, self._monitored_metric)
-        if best is not self.best:
-            self._num_measured_since_best = 0
-        elif get_merit(state.head.header, self._monitored_metric) is not None:  # an absent number shows no stall
-            self._num_measured_since_best += 1
-        self.best = best
+        self.best = choose_best(self.best, self._parent_header, state.head.certified_header, self._monitored_metric)
+        self._plateau = apply_header(self._plateau, state.head.header, self._monitored_metric)
         self._parent_header = state.head.certified_header
 
         self._retention.keep_best(0 if self.best is None else self.best.height)
@@ -644,16 +642,18 @@ class SimulationEngine:
         digest = self.state.head.header.model
         vector = self._engine.models.get(digest)
 
-        def record(metrics: dict[str, float]) -> None:
-            report = TestReport(height, metrics.pop("loss", math.nan), metrics, is_measured=test.size > 0)
+        def record(report: TestReport) -> None:
             if report.is_measured:
                 self._deps.stores.record_test(report)
             should_stop = self.collector.on_test(report)
             if should_stop:
                 self._rounds = min(self._rounds, self.state.height)
 
-        def measure() -> dict[str, float]:
-            return test.measure(self._engine.models.place(digest, vector)) if test.size else {}
+        def measure() -> TestReport:
+            metrics = test.measure(self._engine.models.place(digest, vector)) if test.size else {}
+            shards = self._deps.learners.shards if self._settings.track and test.size else None
+            sites = [] if shards is None else measure_sites(shards.task, vector, shards.test, shards.test_groups, ())
+            return TestReport(height, metrics.pop("loss", math.nan), metrics, is_measured=test.size > 0, sites=sites)
 
         self.clock.submit("test", measure, TEST_MS, record)
 
@@ -664,7 +664,7 @@ class SimulationEngine:
             return False
 
         if self.best is not None:
-            return self._num_measured_since_best >= patience
+            return self._plateau.exhausts(patience)
 
         # There is no best model although the validators report a loss, so the monitored metric must be missing.
         if self.state.height > patience and self.state.head.header.loss is not None:

@@ -13,6 +13,7 @@ from flobc.preparation.genesis_builder import PreparedChain
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import UpdateHeader
 from flobc.protocol.roles.update_queue import is_open
+from flobc.protocol.sync_schemes import is_base_allowed
 
 Reason = Literal["too_stale", "abandoned", "superseded", "removed", "open"]
 
@@ -58,6 +59,7 @@ class ResultCollector:
         self._rounds = 0
         self._height = 0
         self._published: dict[bytes, UpdateHeader] = {}
+        self._losses: dict[bytes, tuple[UpdateHeader, float]] = {}
         self._undecided: list[UndecidedUpdate] = []
         self._num_reported = 0  # how many of the undecided updates earlier rounds have counted
         self.tests: dict[int, TestReport] = {}
@@ -72,6 +74,10 @@ class ResultCollector:
         self._height = state.height
         self._round_start = _Checkpoint(time.monotonic(), clock_ms=0, log_bytes=log_bytes)
         self._observer.on_start(state, rounds, describe_fault_tolerance(self._num_validators))
+
+    def on_trained(self, header: UpdateHeader, loss: float) -> None:
+        """Record the mean training loss of an update, which its header does not state. Any thread may call this."""
+        self._losses[header.update_id] = (header, loss)
 
     def on_published(self, header: UpdateHeader) -> None:
         """Record an update that waits for a decision."""
@@ -105,6 +111,7 @@ class ResultCollector:
             virtual_ms=end.clock_ms,
             awake=awake,
             late=sum(update.is_late for update in self._undecided[self._num_reported :]),
+            training_losses=self._take_losses(state),
         )
 
         self._round_start = end
@@ -116,6 +123,14 @@ class ResultCollector:
         """Record a model's results on the test set. Return True if the observer ends the run."""
         self.tests[report.height] = report
         return self._observer.on_test(report)
+
+    def _take_losses(self, state: ChainState) -> dict[bytes, float]:
+        """Return the losses of the newest block's updates. Forget them, and those that no later block can decide."""
+        decided = {update: self._losses.pop(update)[1] for update in state.head.body.updates if update in self._losses}
+        for update, (header, _) in self._losses.copy().items():
+            if not is_base_allowed(state.params.sync, header.base_height, state.height):
+                del self._losses[update]
+        return decided
 
     def _settle(self, state: ChainState) -> None:
         """Forget the updates that the newest block has decided, and record those that no later block can decide."""

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import numpy as np
 
-from flobc.adapters.experiment_trackers import Tracker, open_tracker
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads
 from flobc.chain.annotations import SiteNodes
@@ -63,14 +62,14 @@ from flobc.preparation.genesis_builder import (
 from flobc.preparation.held_out import HeldOut, describe_no_test, inherit_parts, save_record
 from flobc.preparation.member_names import order_by_site
 from flobc.preparation.node_learners import open_learners
-from flobc.preparation.resolve import describe_settings, end_at, fit_training, note_codec_reason, set_start
+from flobc.preparation.resolve import end_at, fit_training, note_codec_reason, set_start
 from flobc.preparation.run_sites import list_sites
 from flobc.preparation.stored_encoding import find_test_set, record_data, restore_encoding
 from flobc.preparation.unserved_sites import require_decisions
 from flobc.protocol.best_model import get_monitored
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.trainer_sampling import count_sample
-from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import SEED_BYTES, Identity
 from flobc.protocol.params import get_sizes, set_sizes
 from flobc.research.attacks.registry import read_attacks
@@ -86,7 +85,8 @@ from flobc.research.simulation.memory_budget import (
 )
 from flobc.research.simulation.node_behaviour import choose_behaviour
 from flobc.research.simulation.result_files import save_results
-from flobc.research.simulation.run_result import Callback, Row, RunResult, build_history_row
+from flobc.research.simulation.run_result import Callback, RunResult, build_history_row
+from flobc.research.simulation.run_tracking import RunTracking
 from flobc.research.simulation.scenario import Scenario
 from flobc.research.simulation.scenario_loader import SimulationSpec, prepare_simulation
 from flobc.research.simulation.task_fingerprint import record_fingerprint, validate_same_task
@@ -98,24 +98,23 @@ KEPT_BYTES = 2**30
 """A run in memory keeps its updates if they need at most about this much. Its models can then be recomputed."""
 MIN_FOR_PROCESSES = 200
 """With fewer trainers per round, a scenario gains less from worker processes than it takes to start them."""
-MAX_TRACKED_TRAINERS = 50
-"""Trackers get the trust of at most this many trainers."""
 
 
 class RoundRecorder(Observer):
-    """Forwards all events to ``observer``, and gives the row of each round to ``callbacks`` and ``trackers``."""
+    """Forwards all events to ``observer``, and gives the row of each round to ``callbacks`` and ``tracking``."""
 
     def __init__(
-        self, observer: Observer, callbacks: Sequence[Callback], trackers: Sequence[Tracker], *, has_scenario: bool
+        self, observer: Observer, callbacks: Sequence[Callback], tracking: RunTracking, *, has_scenario: bool
     ) -> None:
         self._has_scenario = has_scenario
         self._observer = observer
         self._callbacks = callbacks
-        self._trackers = trackers
+        self._tracking = tracking
         self.reports: dict[int, RoundReport] = {}
 
     def on_start(self, state: ChainState, rounds: int, warning: str | None) -> None:
         """Forward the start of the run."""
+        self._tracking.on_start(state)
         self._observer.on_start(state, rounds, warning)
 
     def on_update(self, height: int, received: int, decided: int, expected: int) -> None:
@@ -138,21 +137,11 @@ class RoundRecorder(Observer):
         for callback in self._callbacks:
             if is_true(callback(dict(row))):
                 should_stop = True
-        self._track(row, round_report)
+        self._tracking.on_round(row, round_report, report)
 
         # Only the trackers need a row for each trainer, and the reports are kept for the whole run.
-        self.reports[report.height] = dataclasses.replace(round_report, trainers={})
+        self.reports[report.height] = dataclasses.replace(round_report, trainers={}, training_losses={})
         return should_stop
-
-    def _track(self, row: Row, report: RoundReport) -> None:
-        """Send a round's history row and the trainers' shares of trust to each experiment tracker."""
-        # Trackers take only numbers, and get the height as their step.
-        values = {name: value for name, value in row.items() if name not in ("height", "closing")}
-        for index, trainer in list(report.trainers.items())[:MAX_TRACKED_TRAINERS]:
-            values[f"trust/trainer_{index}"] = trainer.trust_share
-
-        for tracker in self._trackers:
-            tracker.log(report.block.height, values)
 
 
 def is_true(answer: object) -> bool:
@@ -298,13 +287,13 @@ def _run(request: RunRequest, observer: Observer, callbacks: Sequence[Callback])
 
     num_workers = 1 if request.is_trial else (settings.workers or count_workers(prepared.genesis))
     num_processes = num_workers if num_workers > 1 and _needs_processes(request, learners) else 1
-    trackers = [open_tracker(name, root) for name in settings.track]
-    recorder = RoundRecorder(observer, callbacks, trackers, has_scenario=request.simulation is not None)
+    tracking = RunTracking(prepared, root, sites)
+    recorder = RoundRecorder(observer, callbacks, tracking, has_scenario=request.simulation is not None)
 
     with (
         closing(workload),
         open_stores(root, settings, prepared, request.scenario_text, sites, keep_updates=keep_updates) as stores,
-        tracking(trackers, prepared) as tracker_facts,
+        tracking.open(stores.blocks),
         open_processes(settings, workload, num_processes, is_task_named=request.is_task_named) as processes,
     ):
         if root is not None:
@@ -340,11 +329,11 @@ def _run(request: RunRequest, observer: Observer, callbacks: Sequence[Callback])
         if root is not None and engine.state.height < settings.rounds:
             stored_settings = note_codec_reason(fit_training(settings, workload), prepared.settings)
             save_settings(root, end_at(stored_settings, engine.state.height))
-        tracker_facts["head"] = engine.state.head_digest.hex()
 
         result = build_result()
         # The sites measure now, because the workload is closed after this block.
         site_tests = [measure_site(site, learner, result.vector) for site, learner in learners.site_tests.items()]
+        tracking.end("finished")
         return replace(result, script_tests=site_tests), ""
 
 
@@ -561,27 +550,6 @@ def _build_own_workload(settings: ResolvedSettings, workload: Workload | None) -
         workload = get_workload(settings.task)
         open_learners(settings, workload)  # some tasks build their model from examples
     return workload
-
-
-@contextmanager
-def tracking(trackers: Sequence[Tracker], prepared: PreparedChain) -> Iterator[dict[str, str]]:
-    """Start a run in each experiment tracker, and end it when the ``with`` block is left.
-
-    Yields:
-        The facts that the trackers get at the end. They contain the chain id, and the caller may add more.
-    """
-    chain_facts = {"chain": get_chain_id(prepared.genesis).hex()}
-    parameter_values = {row["parameter"]: row["value"] for row in describe_settings(prepared.settings)}
-    for tracker in trackers:
-        tracker.start(
-            prepared.workload.name, parameter_values | dataclasses.asdict(prepared.settings.training) | chain_facts
-        )
-
-    try:
-        yield chain_facts
-    finally:
-        for tracker in trackers:
-            tracker.end(chain_facts)
 
 
 def prepare_run(

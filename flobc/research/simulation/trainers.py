@@ -12,7 +12,7 @@ from flobc.learning.task_api.task import TrainSettings, Vector
 from flobc.node.batched_training import Finish, train_batch
 from flobc.node.chain_followers import Environment, Follower
 from flobc.node.local_update import TrainedUpdate, Training, TrainingEngine
-from flobc.node.trainer import TrainerContext, TrainerNode, TrainerSpec
+from flobc.node.trainer import LocalResult, TrainerContext, TrainerNode, TrainerSpec
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import ModelStore, Payload
 from flobc.protocol.consensus.state import ChainState
@@ -254,6 +254,7 @@ class Trainers:
         clock: The simulation's clock.
         speeds: The virtual duration of each training.
         pool: Computes the trainings.
+        on_trained: Called on a worker with a signed header, and the mean loss of its training.
         publish: Called with a signed payload, and the milliseconds for which its trainer has held it back.
         on_abandoned: Called with the base height of a training that took too long.
         ask_to_join: Called with an encoded request to join.
@@ -269,6 +270,7 @@ class Trainers:
     clock: Scheduler
     speeds: Speeds
     pool: TrainingPool
+    on_trained: Callable[[UpdateHeader, float], None]
     publish: Callable[[int, Payload, int], None]
     on_abandoned: Callable[[int, int], None]
     ask_to_join: Callable[[int, bytes], None]
@@ -409,6 +411,12 @@ class _AwakeTrainer(Follower):
                 self.node.step()
                 self._trainers.stop_if_leaving(self._index)
 
+        def finish_with_loss(base: Vector, trained_update: TrainedUpdate) -> R:
+            result = finish(base, trained_update)
+            if isinstance(result, LocalResult) and result.payload is not None:
+                self._trainers.on_trained(result.payload.header, trained_update.loss)
+            return result
+
         duration_ms = self._trainers.speeds.draw_training_ms(self._index, training.seed)
         if self._index in self._trainers.adversary.omniscient:
             # The pool only passes the trained model on. ``finish`` runs later, when the honest updates are known.
@@ -420,7 +428,9 @@ class _AwakeTrainer(Follower):
                 training, duration_ms, pass_on, hand_to_adversary, self._is_running
             )
         else:
-            self._stop_training = self._trainers.pool.add(training, duration_ms, finish, deliver, self._is_running)
+            self._stop_training = self._trainers.pool.add(
+                training, duration_ms, finish_with_loss, deliver, self._is_running
+            )
 
     def _on_stop(self) -> None:
         self._stop_training()

@@ -11,7 +11,7 @@ Theory of operation:
 """
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
@@ -26,7 +26,7 @@ from flobc.analysis.health import PulseMeter
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
 from flobc.chain.archive import BUCKET, open_object_store
 from flobc.chain.model_history import ModelHistory
-from flobc.errors import FlobcError
+from flobc.errors import FlobcError, TransientError
 from flobc.node.chain_followers import LiveFollower
 from flobc.node.log_monitor import LogMonitor
 from flobc.node.topic_threads import TopicReader, compute_log_pause_s
@@ -47,6 +47,7 @@ from flobc.runtime.chain_metrics import (
     set_initial_chain_metrics,
 )
 from flobc.runtime.disk_usage import DiskUsageMonitor, measure_disk, measure_redis
+from flobc.runtime.early_stopping import EarlyStopping
 from flobc.runtime.event_loop import EventLoop, open_log
 from flobc.runtime.flood_monitor import FloodMonitor
 from flobc.runtime.health_issues import HealthIssues
@@ -106,7 +107,9 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
         # Serve the chain. The server starts before Redis and Kafka answer, and reports that it is not ready.
         # ``notices`` holds the warnings about trainers: the service updates them, and the server hands them out.
         notices = CurrentNotices()
-        pulse = PulseMeter()
+        read_headers = partial(_read_headers, stores)
+        early = EarlyStopping(genesis, loop.metrics, settings.patience, settings.monitor, read_headers=read_headers)
+        pulse = PulseMeter(has_stopped_early=early.has_ended)
         server = _build_server(chain, stores, models, notices, archive, pulse=pulse, settings=settings, loop=loop)
         cleanup.callback(server.stop, SERVER_STOP_S)
         address = server.start(settings.listen)
@@ -134,6 +137,10 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
         if start is None:
             return  # the loop was stopped while the service waited for the log
 
+        if not loop.wait_for("Redis", lambda: early.add(start.state.head.header)):
+            return
+        pulse.note_recorded(start.state.height)
+
         # Record blocks until the loop stops.
         _watch_stores(disk_monitor, redis, kafka_settings, archive, loop)
         service = LedgerService(
@@ -146,8 +153,9 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
             annotations=chain.annotations,
             notices=notices,
             pulse=pulse,
+            on_certified=partial(_count_block, early),
             on_step_locked=partial(models.prefetch_step, on_progress=server.relay_step),
-            on_recorded=server.notify,
+            on_recorded=partial(_announce_block, pulse, server),
             on_caught_up=partial(_report_ready, server, archiver, loop),
             on_log_issue=partial(issues.update, f"ledger {address}"),
         )
@@ -190,6 +198,21 @@ def _build_server(
     )
     server.set_serving(False)
     return server
+
+
+def _read_headers(stores: LedgerStores, first_height: int, end_height: int) -> Iterator[Header]:
+    blocks = map(stores.blocks.get, range(max(first_height, stores.blocks.first), end_height))
+    return (block.header for block in blocks if block is not None)
+
+
+def _count_block(early: EarlyStopping, header: Header) -> None:
+    with suppress(TransientError):  # Redis is read only after a gap, and then again with the next block
+        early.add(header)
+
+
+def _announce_block(pulse: PulseMeter, server: LedgerServer, height: int) -> None:
+    pulse.note_recorded(height)
+    server.notify(height)
 
 
 def _build_archive_source(
@@ -257,6 +280,7 @@ class LedgerService:
         annotations: Names and sites for messages.
         notices: Receives the notices about trainers after each block.
         pulse: Receives the state at the end of the log.
+        on_certified: Called with the header of each block in the log.
         on_step_locked: Called with a live round's height and the digest of its step when a quorum has computed it
             (ROUND-14). So the step can travel while the seals do. A single ready is not enough, because its sender
             could then steer the ledger to itself and keep it waiting.
@@ -277,6 +301,7 @@ class LedgerService:
         annotations: Annotations = NO_ANNOTATIONS,
         notices: CurrentNotices | None = None,
         pulse: PulseMeter | None = None,
+        on_certified: Callable[[Header], None] = lambda _: None,
         on_step_locked: Callable[[int, bytes], None] = lambda _height, _step: None,
         on_recorded: Callable[[int], None] = lambda _: None,
         on_caught_up: Callable[[], None] = lambda: None,
@@ -286,6 +311,7 @@ class LedgerService:
         self._log_id = log.topic_id
         self._pruner = pruner
         self._loop = loop
+        self._on_certified = on_certified
         self._on_step_locked = on_step_locked
         self._on_caught_up = on_caught_up
         self._pulse = pulse or PulseMeter()
@@ -438,6 +464,7 @@ class LedgerService:
     def _on_commit(self, state: ChainState) -> None:
         """Log a newly certified block, and pass it to the recorder with the state to which it commits."""
         block = state.head
+        self._on_certified(block.header)
         span = self._traces.start_record(block) if self._is_caught_up else NO_SPAN
         update_traces = list_trace_ids(self._traces.updates.list_accepted(block))
         extra = {"height": state.height, "trace": span.trace, "linked_trace_ids": update_traces}

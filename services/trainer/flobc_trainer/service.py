@@ -34,6 +34,7 @@ from flobc.node.trainer import TrainerContext, TrainerNode, TrainerSpec, WrapTra
 from flobc.node.update_sender import UpdateSender, Upload
 from flobc.node.warm_up import warm_up_trainer
 from flobc.numerics.spare_arrays import keep_spare_arrays
+from flobc.ports.ledger_client import read_certified_headers
 from flobc.ports.stores import Payload
 from flobc.ports.telemetry import NO_SPAN, Span, mark, within
 from flobc.ports.topics import Topic
@@ -44,6 +45,7 @@ from flobc.protocol.roles.duty_types import Train
 from flobc.protocol.sync_schemes import is_base_allowed
 from flobc.runtime.chain_metrics import StopHeight, build_fetch_counter, describe_rounds, note_height
 from flobc.runtime.disk_usage import DiskUsageMonitor
+from flobc.runtime.early_stopping import EarlyStopping
 from flobc.runtime.event_loop import EventLoop, open_updates
 from flobc.runtime.participation_monitor import ParticipationMonitor
 from flobc.runtime.settings import TrainerSettings, split_addresses
@@ -116,7 +118,11 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer | 
         model_updater = ModelUpdater(genesis, ledger, saved_model, on_fetch=build_fetch_counter(loop.metrics))
         cleanup.callback(model_updater.save)
         keys = list_keys_to_follow(chain, trainer_setup.specs)
-        follower = LightFollower(genesis, ledger, loop.scheduler, keys, on_next_step=model_updater.prefetch_step)
+        read_headers = partial(read_certified_headers, genesis, ledger)
+        early = EarlyStopping(genesis, loop.metrics, settings.patience, settings.monitor, read_headers=read_headers)
+        follower = LightFollower(
+            genesis, ledger, loop.scheduler, keys, on_next_step=model_updater.prefetch_step, on_header=early.add
+        )
 
         # Connect to Kafka, to which the updates go.
         updates_topic = _open_updates_topic(settings, genesis, loop, num_trainers=len(trainer_setup.specs))
@@ -137,7 +143,7 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer | 
         model_updater.on_step = context.engine.models.place_by_step
         batching = build_batching(context.engine, trainer_setup.specs, loop)
         add_training_threads(loop, len(trainer_setup.specs))
-        pace = _build_pace(chain, settings, loop)
+        pace = _build_pace(chain, settings, early, loop)
         host = TrainerHost(
             chain,
             trainer_setup.workload,
@@ -192,9 +198,9 @@ def _restore_trainers(
     return trainers if is_restored else None
 
 
-def _build_pace(chain: ServiceChain, settings: TrainerSettings, loop: EventLoop) -> Pace:
+def _build_pace(chain: ServiceChain, settings: TrainerSettings, early: EarlyStopping, loop: EventLoop) -> Pace:
     return Pace(
-        stop_height=StopHeight(loop.metrics, chain.limit_rounds(settings.rounds)),
+        stop_height=StopHeight(loop.metrics, chain.limit_rounds(settings.rounds), early),
         min_interval_ms=settings.min_interval_ms,
         keeps_updates=settings.keep_updates,
     )

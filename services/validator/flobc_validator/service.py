@@ -26,6 +26,7 @@ from flobc.adapters.filesystem.atomic_files import make_private, remove_unfinish
 from flobc.adapters.filesystem.decryption_key_store import FileSecrets
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals, FileSteps
 from flobc.adapters.grpc import BlobClient, BlobServer
+from flobc.chain.local_system_directory import PLATEAU_FILE
 from flobc.errors import FlobcError, UsageError
 from flobc.host.process_pool import PoolFactory
 from flobc.learning.user_code.plugins import require_rules
@@ -71,6 +72,7 @@ from flobc.protocol.roles.validator import is_wanted, takes_part
 from flobc.protocol.sync_schemes import get_target
 from flobc.runtime.chain_metrics import SHOWN_DIGITS, ChainMetrics, StopHeight, set_initial_chain_metrics
 from flobc.runtime.disk_usage import DiskUsageMonitor
+from flobc.runtime.early_stopping import EarlyStopping
 from flobc.runtime.event_loop import EventLoop, Topics, open_topics
 from flobc.runtime.flood_monitor import FloodMonitor
 from flobc.runtime.health_issues import HealthIssues
@@ -121,6 +123,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop, pools: PoolFacto
     settings = _default_to_one_shard_per_validator(settings, genesis)
     loop.metrics.set("flobc_ready", 0)
     identity = chain.load_key("validator", settings.key)
+    early = EarlyStopping(genesis, loop.metrics, settings.patience, settings.monitor, path=settings.data / PLATEAU_FILE)
 
     with ExitStack() as cleanup:
         # Open what the validator stored before this start.
@@ -167,7 +170,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop, pools: PoolFacto
         )
         on_certified = _build_block_handler(scorer, loop)
         service = ValidatorService(
-            parts,
+            replace(parts, early_stopping=early),
             loop,
             on_membership=health.on_membership,
             on_certified=on_certified,
@@ -489,6 +492,7 @@ class ServiceParts:
         rounds: The height at which the validator stops its work; 0 means never.
         reading: The stores for reading keys that change, or None if updates are not encrypted.
         best_path: The file that names the best model, or None if that model is not kept (CHAIN-35).
+        early_stopping: Ends the work before ``rounds``, or None.
         rest_directory: The folder for the files of ``Rest``, or None if the validator never rests.
     """
 
@@ -506,6 +510,7 @@ class ServiceParts:
     rounds: int = 0
     reading: ReadingStores | None = None
     best_path: Path | None = None
+    early_stopping: EarlyStopping | None = None
     rest_directory: Path | None = None
 
 
@@ -548,7 +553,7 @@ class ValidatorService:
         start = parts.start
         self._chain_metrics = ChainMetrics(loop.metrics, start.state, parts.chain.annotations)
         self._floods = FloodMonitor(loop.metrics, loop.scheduler, lambda: self.state, loop.problems)
-        self._stop_height = StopHeight(loop.metrics, parts.chain.limit_rounds(parts.rounds))
+        self._stop_height = StopHeight(loop.metrics, parts.chain.limit_rounds(parts.rounds), parts.early_stopping)
         self._rest = None if parts.rest_directory is None else Rest(parts.rest_directory, loop.metrics, loop.scheduler)
         self._traces = ValidatorTraces(loop.tracer)
         self._checkpoints = CheckpointKeeper(parts.topics.log.topic_id)
@@ -822,6 +827,8 @@ class ValidatorService:
             parent = step.before.head
             if self._best is not None:
                 self._best.on_block(parent.certified_header, step.committed.certified_header)
+            if self._parts.early_stopping is not None:
+                self._parts.early_stopping.add(step.committed.header)
             self._on_certified(step.committed, parent.header, step.before.params)
 
         self._chain_metrics.on_record(step)

@@ -131,6 +131,7 @@ def test_values_can_give_every_container_the_limit_that_a_quota_asks_for() -> No
     limited = {"resources": {"limits": {"cpu": 2}}}
     values = load_values("everything") | {"development": True, "scaling": "external"}
     values |= dict.fromkeys(("trainers", "validators", "ledgers", "explorer", "genesis"), limited)
+    values["tracker"] = values["tracker"] | limited
     values |= {name: {"bundled": limited} for name in ("kafka", "redis")}
     values["monitoring"] = {"bundled": {"enabled": True, "prometheus": limited, "grafana": limited}}
     for name, _, pod in list_pods(render(values)):
@@ -285,6 +286,20 @@ def test_equal_pods_go_to_different_nodes(example: str) -> None:
         elif labels["app.kubernetes.io/component"] in ("trainer", "validator", "ledger", "explorer"):
             (constraint,) = pod["topologySpreadConstraints"]
             assert matches(constraint["labelSelector"]["matchLabels"], labels), name
+
+
+def test_the_patience_reaches_every_node_and_the_tracker_gets_no_key() -> None:
+    pods = {labels["app.kubernetes.io/component"]: pod for _, labels, pod in list_pods(render_example("everything"))}
+    variables = {
+        role: {entry["name"]: entry.get("value") for entry in pods[role]["containers"][0]["env"]}
+        for role in ("trainer", "validator", "ledger", "tracker")
+    }
+    for role in ("trainer", "validator", "ledger"):
+        assert variables[role].items() >= {("FLOBC_PATIENCE", "5"), ("FLOBC_MONITOR", "accuracy")}
+
+    assert variables["tracker"]["FLOBC_TRACK"] == '["mlflow","tensorboard"]'
+    secrets = [volume["secret"]["secretName"] for volume in pods["tracker"]["volumes"] if "secret" in volume]
+    assert secrets == ["r1-flobc-grpc-certificate"]
 
 
 @every_example

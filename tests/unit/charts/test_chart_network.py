@@ -14,6 +14,7 @@ NEEDED = {
     ("ledger", "validator", 7000),
     ("validator", "ledger", 7000),
     ("explorer", "ledger", 7000),
+    ("tracker", "ledger", 7000),
     ("prometheus", "trainer", 9100),
     ("prometheus", "validator", 9100),
     ("prometheus", "ledger", 9100),
@@ -93,6 +94,10 @@ def test_every_port_of_a_policy_is_one_that_kubernetes_takes(example: str) -> No
         rules = [*(policy["ingress"] or []), *(policy["egress"] or [])]
         ports = {port["port"] for rule in rules for port in rule["ports"]}
         assert all(0 < port < 65_536 for port in ports), get_role(policy["podSelector"])
+
+
+def test_the_tracker_reaches_only_the_ports_of_its_servers() -> None:
+    assert list_outside(render_example("everything"), "tracker") == {53, 5000}
 
 
 def test_what_is_outside_is_reached_at_its_ports_alone() -> None:

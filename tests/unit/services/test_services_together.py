@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from flobc import TrainSettings
 from flobc.adapters.memory_stores import MemoryLog, MemorySeals
 from flobc.errors import FlobcError
 from flobc.node.chain_followers import SharedLog
@@ -103,6 +104,34 @@ def test_the_chain_ends_as_planned_and_continues_with_another_plan(
     for index in range(3):
         simulation.start_trainer(index)
     simulation.wait_for_height(3)
+
+
+def test_the_chain_stops_early_also_after_restarts_and_continues_with_more_patience(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO)
+    params = build_joint_params("bsp", round_timeout_ms=4_000)
+    without_progress = TrainSettings(learning_rate=1e-9)
+    settings = make_settings(task=TASK, trainers=2, validators=1, params=params, training=without_progress)
+    simulation = ServiceSimulation(settings, tmp_path)
+
+    def restart(patience: int, end: int, num_ends: int) -> None:
+        simulation.patience = patience
+        simulation.start_validator(0)
+        simulation.start_trainers((0, 1))
+        ended = f"finished with block {end}: the validators' loss has not improved"
+        wait_until(lambda: caplog.text.count(ended) == num_ends, "the end of all work")
+        simulation.stop_trainers(0)
+        simulation.stop_validator(0)
+        assert simulation.blocks.height == end
+
+    try:
+        simulation.start_ledger()
+        restart(patience=2, end=3, num_ends=2)
+        restart(patience=2, end=3, num_ends=4)
+        restart(patience=3, end=4, num_ends=2)
+    finally:
+        simulation.stop()
 
 
 def test_a_validator_that_comes_back_catches_up(simulation: ServiceSimulation) -> None:

@@ -10,9 +10,11 @@ groups:
           time() - min by (namespace, release) (flobc_last_block_timestamp_seconds
           and flobc_height == on (namespace, release) group_left () flobc:height:max)
       # 1 if all trainers and validators stopped their work as planned (rounds in values.yaml, flobc up --rounds), or
-      # if the chain rests. One resting validator suffices, because the others may have restarted since.
+      # if the chain rests or has stopped early. One service suffices for these, because the others may have restarted since.
       - record: flobc:finished:min
-        expr: max by (namespace, release) (flobc_resting) == 1 or min by (namespace, release) (flobc_finished)
+        expr: >-
+          max by (namespace, release) (flobc_resting) == 1 or max by (namespace, release) (flobc_stopped_early) == 1
+          or min by (namespace, release) (flobc_finished)
       - record: flobc:rounds:rate5m
         expr: max by (namespace, release) (sum by (namespace, release, instance) (rate(flobc_rounds_closed_total[5m])))
       - record: flobc:round_seconds:p95_5m

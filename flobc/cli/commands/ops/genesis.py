@@ -19,7 +19,7 @@ from flobc.cli.run_options import (
 )
 from flobc.cli.shared_options import DIR, KEY
 from flobc.config.parameters import PARAMETERS, Given
-from flobc.config.run_parameters import ResolvedSettings
+from flobc.config.run_parameters import RESTART_PARAMETERS, ResolvedSettings
 from flobc.config.value_types import ValueType, digest, expand_path
 from flobc.errors import UsageError
 from flobc.learning.task_api.common_examples import FILE_NAME
@@ -44,11 +44,17 @@ COMMON_OPTIONS = (
     "--operator",
 )
 """What ``flobc ops genesis --help`` shows."""
+_NOT_IN_GENESIS = {
+    PARAMETERS[name].flag: "no genesis has it; give it to flobc up, or set it in the chart's values"
+    for name in RESTART_PARAMETERS
+}
 
 
 @command(
     common=COMMON_OPTIONS,
-    refused=NOT_FOR_SYSTEMS | {"--attack": "services contain no attacks; leave it out, or use flobc up"},
+    refused=NOT_FOR_SYSTEMS
+    | _NOT_IN_GENESIS
+    | {"--attack": "services contain no attacks; leave it out, or use flobc up"},
     example="ops genesis --dir chain --task digits --trainers 6 --validators 4",
 )
 @option("--dir", DIR, "write genesis, first model and every node's key here", "root", required=True)

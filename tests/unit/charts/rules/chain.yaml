@@ -98,6 +98,23 @@ tests:
               summary: "No block for 40m 0s."
               description: "Five round timeouts and a minute have gone by without a new certified block: training stands still."
               runbook: flobc docs ChainStalled
+  - name: "ChainStalled: the chain has stopped early, although a new validator does not know it"
+    interval: 1m
+    input_series:
+      - series: 'flobc_height{namespace="n", release="r", job="validator", instance="v"}'
+        values: '12x30'
+      - series: 'flobc_last_block_timestamp_seconds{namespace="n", release="r", job="validator", instance="v"}'
+        values: '0x30'
+      - series: 'flobc_round_timeout_seconds{namespace="n", release="r", job="validator", instance="v"}'
+        values: '60x30'
+      - series: 'flobc_finished{namespace="n", release="r", job="validator", instance="v"}'
+        values: '0x30'
+      - series: 'flobc_stopped_early{namespace="n", release="r", job="ledger", instance="a"}'
+        values: '1x30'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: ChainStalled
+        exp_alerts: []
   - name: "ChainStalled: one service knows of new blocks"
     interval: 1m
     input_series:
