@@ -24,15 +24,17 @@ def open_learners(settings: ResolvedSettings, workload: Workload, *, runs_all_no
     Raises:
         UsageError: If the data is missing, is too small for this number of nodes, or does not fit a scheme.
     """
-    _validate_partitions(workload, settings)
-    source = find_source(settings.data_directory, settings.seed)
-    plan = DataPlan(source, settings.trainers, lambda task, _: build_shards(settings, task))
-    return workload.open(replace(plan, runs_all_nodes=runs_all_nodes))
+    plan = _plan_data(settings, settings.trainers, lambda task: build_shards(settings, task))
+    return _open(
+        workload, replace(plan, runs_all_nodes=runs_all_nodes), settings.partition, settings.validator_partition
+    )
 
 
 def open_trainers(workload: Workload, assignment: ShardAssignment, launcher: str = "") -> Learners:
     """Return the learners of all trainers, for a service whose first trainer has the shard of ``assignment``."""
-    return _open(workload, assignment, build_training_shards, OwnNode("trainer", assignment.index, launcher))
+    plan = _plan_data(assignment, assignment.shards, lambda task: build_training_shards(task, assignment))
+    node = OwnNode("trainer", assignment.index, launcher)
+    return _open(workload, replace(plan, node=node), assignment.partition, assignment.validator_partition)
 
 
 def open_validator(workload: Workload, assignment: ShardAssignment, trainers: int, launcher: str = "") -> Learner:
@@ -44,27 +46,23 @@ def open_validator(workload: Workload, assignment: ShardAssignment, trainers: in
         trainers: The number of trainers in the genesis. A workload that divides its data itself makes this many parts.
         launcher: As in ``OwnNode``.
     """
-    if workload.row_task is None and assignment.validator_partition == "shared":  # one party's own data
-        assignment = replace(assignment, shards=1, validator_partition="iid")
-    elif workload.row_task is None:
-        assignment = replace(assignment, shards=max(trainers, 1))
-
+    # A shared validation set is one party's own data, which nobody divides.
+    is_shared = assignment.validator_partition == "shared"
+    parts, scheme = (1, "iid") if is_shared else (max(trainers, 1), assignment.validator_partition)
+    plan = _plan_data(assignment, parts, lambda task: build_validation_shards(task, assignment))
     node = OwnNode("validator", assignment.index, launcher)
-    return _open(workload, assignment, build_validation_shards, node).get_validator(assignment.index)
+    return _open(workload, replace(plan, node=node), assignment.partition, scheme).get_validator(assignment.index)
 
 
-def _open(
-    workload: Workload, assignment: ShardAssignment, divide: Callable[[Task, ShardAssignment], Shards], node: OwnNode
-) -> Learners:
-    _validate_partitions(workload, assignment)
-    source = find_source(assignment.data_directory, assignment.seed)
-    return workload.open(DataPlan(source, assignment.shards, lambda task, _: divide(task, assignment), node))
+def _plan_data(given: ResolvedSettings | ShardAssignment, parts: int, divide: Callable[[Task], Shards]) -> DataPlan:
+    return DataPlan(find_source(given.data_directory, given.seed), parts, lambda task, _: divide(task))
 
 
-def _validate_partitions(workload: Workload, given: ResolvedSettings | ShardAssignment) -> None:
-    for partition in (given.partition, given.validator_partition):
-        if workload.row_task is None and partition != "iid":
-            raise UsageError(f"This task divides its data itself, so it takes no partition {partition}; leave it out.")
+def _open(workload: Workload, plan: DataPlan, *schemes: str) -> Learners:
+    for scheme in schemes:
+        if workload.row_task is None and scheme != "iid":
+            raise UsageError(f"This task divides its data itself, so it takes no partition {scheme}; leave it out.")
+    return workload.open(plan)
 
 
 def find_nonfinite_training_value(workload: Workload, assignment: ShardAssignment, ahead: int) -> str | None:

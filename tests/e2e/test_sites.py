@@ -354,7 +354,7 @@ def test_a_site_with_one_class_writes_statistics_and_trains_with_the_schema(flob
 
 
 def test_data_that_a_folder_does_not_use_is_named(flobc):
-    for name in ("east.ods", "old.csv.gz", "README.txt", "prepare.py", ".hidden.xlsx", "more/a.csv"):
+    for name in ("east.dta", "old.csv.gz", "README.txt", "prepare.py", ".hidden.xlsx", "more/a.csv"):
         write_site(f"sites/{name}", 5)
     flobc("data describe sites --label ill --out sites/schema.json")
     commands = (f"{RUN} --rounds 1 --dir run", "data describe sites --label ill")
@@ -365,7 +365,7 @@ def test_data_that_a_folder_does_not_use_is_named(flobc):
     predicted, from_predict = flobc("model predict m.safetensors sites")
     assert results["sites"][0]["examples"] == len(predicted["predictions"]) == 750
     for text in (*printed, from_evaluate, from_predict):
-        assert "sites: east.ods, more, old.csv.gz. To use" in " ".join(text.split())
+        assert "sites: east.dta, more, old.csv.gz. To use" in " ".join(text.split())
 
 
 def test_attacks_on_labels_fit_the_classes_of_the_data(flobc):

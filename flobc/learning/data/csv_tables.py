@@ -1,11 +1,10 @@
 """Hold tables in memory, and read them from text files in any usual encoding and dialect.
 
-chardet names the encoding, Python's ``csv.Sniffer`` the delimiter, and pyarrow splits the file into cells, which stay
+Python's ``csv.Sniffer`` names the delimiter, and pyarrow splits the file into cells, which stay
 text. What a cell means is decided by FLoBC, because the genesis holds a digest of the encoding, and that must not
 depend on how a version of a library guesses types.
 """
 
-import codecs
 import csv
 import io
 import re
@@ -22,12 +21,11 @@ import numpy.typing as npt
 
 from flobc.errors import DataError
 from flobc.learning.data.cells import Cells, FileCells, import_arrow
+from flobc.learning.data.code_pages import convert_to_utf8
 from flobc.learning.data.number_forms import FEWEST_FRACTIONS, LARGEST, NumberForm, find_shown_signs, parse_numbers
 from flobc.learning.task_api.task import Examples, Indices
 from flobc.text.did_you_mean import suggest
 
-_ENCODINGS = ("utf-16", "utf-16-le", "utf-16-be", "cp1252", "cp1251", "cp932", "gb18030", "cp949")
-"""A table has too few words to tell the code pages of Latin scripts apart, so only the most common one is listed."""
 _DELIMITERS = ",;\t|"
 _TITLE = re.compile(r"\Asep=.\n|\A([^,;\t|\n]*\n){0,9}\n")
 _HEAD_BYTES = 2**18
@@ -221,7 +219,7 @@ def _read_text(path: Path) -> _Text:
         raise DataError(f"There is no file {path}; check the path.")
 
     try:
-        content, encoding = _convert_to_utf8(path.read_bytes())
+        content, encoding = convert_to_utf8(path, path.read_bytes())
         end = content.find(b"\n", _HEAD_BYTES)
         head = io.StringIO(content[: end if end > 0 else None].decode(), newline=None).read()
         delimiter = _sniff_delimiter(head)
@@ -244,19 +242,6 @@ def _read_text(path: Path) -> _Text:
         notes.append(f"the columns of {path.name} are named in line {num_skipped + 1}")
         content = re.split(rb"\r\n?|\n", content, maxsplit=num_skipped)[-1]
     return _Text(content, delimiter, rows[index][0], num_skipped, notes)
-
-
-def _convert_to_utf8(content: bytes) -> tuple[bytes, str]:
-    """Return a file's text in UTF-8, and the name of the encoding that it had."""
-    # UTF-8 is never guessed, because digests of stored encodings depend on it. UTF-16 has a zero in its first letters.
-    with suppress(UnicodeDecodeError):
-        if b"\0" not in content[:4] and (content.isascii() or content.decode()):
-            return content.removeprefix(codecs.BOM_UTF8), "utf-8"
-
-    import chardet  # noqa: PLC0415 - few files need it
-
-    encoding = chardet.detect(content, max_bytes=len(content), include_encodings=_ENCODINGS)["encoding"] or "utf-8"
-    return content.decode(encoding).encode(), encoding
 
 
 def _sniff_delimiter(head: str) -> str:

@@ -24,9 +24,10 @@ from flobc.learning.data.table_encoding import TableEncoding, describe_numbers_a
 
 _MAX_DISCARDED_SHARE = 0.2
 """The share of a column's cells that a guess may discard. Files that differ by as much also get a warning."""
+_SHORT_DATE = re.compile(r"\d\d?[./]\d\d?[./]\d{2,4}|\d\d?-[A-Za-z]{3}-\d{2,4}")
+"""A date whose year may lack the century."""
 _QUANTITY = re.compile(
-    r"[<>=≤≥~ ]*[+-]?\d(?:[\d.,]|[\s']\d{3})*(\s*[^\d\s]*\d?)"
-    r"|\d{4}-\d\d-\d\d|\d\d?[./]\d\d?[./]\d{2,4}|\d\d?-[A-Za-z]{3}-\d{2,4}|\d{2,3}/\d{2,3}"
+    r"[<>=≤≥~ ]*[+-]?\d(?:[\d.,]|[\s']\d{3})*(\s*[^\d\s]*\d?)|\d{4}-\d\d-\d\d|\d{2,3}/\d{2,3}|" + _SHORT_DATE.pattern
 )
 """A number with its unit or a laboratory's flag, a date, or a blood pressure."""
 _PLAIN = re.compile(r"[<>=≤≥~ ]*[+-]?\d[\d.]*")
@@ -109,11 +110,14 @@ def _is_written_date(cell: str) -> bool:
 
 
 def _is_date_taken_for_id(column: Column, table: Table) -> bool:
-    """Return whether an id has dates in only some files, so that the others may have them in an unknown form."""
+    """Return whether an id has dates without a century, or dates in only some files and so perhaps in other forms."""
     if column.why != IDENTIFIER:
         return False
-    files = table.columns[column.name].files
-    return len({any(map(_is_written_date, Cells([file])[:_SHOWN])) for file in files}) > 1
+    heads = [Cells([file])[:_SHOWN] for file in table.columns[column.name].files]
+    has_dates = {any(map(_is_written_date, head)) for head in heads}
+    return len(has_dates) > 1 or (
+        True not in has_dates and any(all(map(_SHORT_DATE.fullmatch, head)) for head in heads)
+    )
 
 
 def _ask_about_codes(column: Column, table: Table, limits: Sequence[str]) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""Read a table from an Excel workbook with calamine. Its cells become the texts that a ``.csv`` file would have."""
+"""Read a table from a workbook with calamine. Its cells become the texts that a ``.csv`` file would have."""
 
 import re
 import zipfile
@@ -12,7 +12,7 @@ from flobc.errors import DataError
 from flobc.learning.data.cells import import_arrow
 from flobc.learning.data.csv_tables import HEAD_ROWS, Table, build_file_table, find_header, name_columns
 
-WORKBOOKS = (".xlsx", ".xlsm", ".xls")
+WORKBOOKS = (".xlsx", ".xlsm", ".xlsb", ".xls", ".ods")
 """Endings of files that are workbooks."""
 _MAX_UNPACKED_BYTES = 2**30
 _MAX_GROWTH = 100

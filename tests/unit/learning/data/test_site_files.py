@@ -15,6 +15,7 @@ from flobc.errors import DataError
 from flobc.learning.data.column_encoding import Column, has_usual_codes, read_numbers
 from flobc.learning.data.column_statistics import compute_statistics, merge_statistics
 from flobc.learning.data.data_files import read_tables
+from flobc.learning.data.guess_checks import require_no_questions
 from flobc.learning.data.loaded_data import DataOptions
 from flobc.learning.data.loader import load_own
 from flobc.learning.data.table_encoding import read_encoding
@@ -188,6 +189,54 @@ def test_a_workbook_is_read_from_its_largest_sheet(sites, clean):
     assert "Only the sheet 'data' of south.xlsx is read, and not 'cover'" in actual.warnings[0]
     assert "codebook.xlsx" in actual.warnings[1]
     assert actual.rows.whole.locate(60) == "Line 4 of south.xlsx"
+
+
+def test_a_sheet_of_libreoffice_is_read(sites, clean):
+    def show(value):
+        if isinstance(value, str):
+            return f'<table:table-cell office:value-type="string"><text:p>{value}</text:p></table:table-cell>'
+        kind, key = ("date", "date-value") if isinstance(value, date) else ("float", "value")
+        return f'<table:table-cell office:value-type="{kind}" office:{key}="{value}"/>'
+
+    rows = "".join(f"<table:table-row>{''.join(map(show, row))}</table:table-row>" for row in [HEADER, *SOUTH])
+    with zipfile.ZipFile(sites / "south.ods", "w") as archive:
+        archive.writestr("mimetype", "application/vnd.oasis.opendocument.spreadsheet")
+        archive.writestr("META-INF/manifest.xml", "<manifest/>")
+        archive.writestr("content.xml", f'<content><table:table table:name="data">{rows}</table:table></content>')
+    assert_same(load_own(sites, DataOptions("relapse")), clean)
+
+
+@pytest.mark.parametrize(
+    ("encoding", "words"),
+    [
+        ("cp1252", ["°C", "mg/m³", "µg/l", "€"]),
+        ("cp1252", ["fièvre", "décès"]),
+        ("cp1250", ["Łódź", "Wrocław", "Gdańsk"]),
+        ("cp1250", ["Plzeň", "Třebíč", "Přerov"]),
+        ("cp1254", ["İzmir", "Eskişehir", "Muğla"]),
+        ("cp1251", ["да", "нет"]),
+        ("cp932", ["男性", "女性"]),
+        ("gb18030", ["北京", "上海"]),
+    ],
+    ids=str,
+)
+def test_a_few_words_among_many_numbers_show_the_code_page(tmp_path, encoding, words):
+    rows = [[words[row % len(words)], row * 1.5] for row in range(3000)]
+    path = write_text(tmp_path / "own.csv", [["word", "x"], *rows], encoding=encoding)
+    assert list(read_tables(path).columns["word"][: len(words)]) == words
+
+
+def test_words_that_fit_two_code_pages_are_refused(tmp_path):
+    path = write_text(tmp_path / "own.csv", [["town", "x"], ["Bodø", 1], ["Oslo", 2]], encoding="cp1252")
+    with pytest.raises(DataError, match="may say 'Bodø' or 'Bodř'; save it as CSV with UTF-8"):
+        read_tables(path)
+
+
+def test_dates_without_a_century_are_not_taken_for_ids(tmp_path):
+    rows = [[date(2021, 1, 1) + timedelta(row % 270), row % 7 + 0.5, row % 2] for row in range(300)]
+    path = write_text(tmp_path / "own.csv", [["seen", "x", "y"], *rows], dates="%m/%d/%y")
+    with pytest.raises(DataError, match=r"'seen'.*01/\d\d/21"):
+        require_no_questions(load_own(path, DataOptions("y")).questions)
 
 
 def test_a_workbook_has_numbers_beside_texts(tmp_path):
