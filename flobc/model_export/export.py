@@ -29,8 +29,9 @@ from flobc.learning.task_api.calls import get_encoding
 from flobc.learning.task_api.task import Splits, Vector
 from flobc.model_export.card import NO_TEST_SET, add_ends, build_card
 from flobc.model_export.computed_tensors import list_replacements
-from flobc.model_export.proof import ABSENT, CONVERTED, describe_model, hash_files, write_blocks, write_study
+from flobc.model_export.proof import hash_files, write_blocks, write_study
 from flobc.model_export.signature import sign_folder
+from flobc.model_export.weights import ABSENT, CONVERTED, describe_model
 from flobc.old_formats.model_digest import has_raw_leaves
 from flobc.preparation.genesis_builder import validate_same_model
 from flobc.protocol.blocks import Block

@@ -6,14 +6,10 @@ and genesis fix the tensors. The manifest is not certified, so what it says abou
 """
 
 import hashlib
-import json
-import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, NamedTuple
 
 from flobc.adapters.filesystem.stores import MAX_BLOCK_BYTES
 from flobc.analysis.site_table import SiteTable, SiteTotals
@@ -21,53 +17,34 @@ from flobc.chain.annotations import SiteNodes
 from flobc.chain.block_checks import damage_breaks
 from flobc.chain.genesis_file import load_genesis_file
 from flobc.chain.inventory import Inventory, build_inventory, list_files, require_regular_files
-from flobc.chain.model_folder import BLOCKS, FORMAT, GENESIS, MANIFEST, PAGE, RESULTS_MANIFEST, VECTOR, is_model_folder
-from flobc.chain.model_manifest import certify_headers, read_manifest, read_vector
+from flobc.chain.model_folder import BLOCKS, GENESIS, MANIFEST, PAGE, RESULTS_MANIFEST, VECTOR
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.base import STUDY
-from flobc.chain.run_directory import require_usable
 from flobc.chain.trainer_rounds import list_block_trainers
 from flobc.chain.verdict import Verdict, judge_success
-from flobc.chain.verification import require_chain_id
-from flobc.errors import DataError, IncompleteError, ProtocolError, UsageError, VerificationError, VersionError
+from flobc.errors import DataError, ProtocolError
 from flobc.host.documents import read_document, require_size
-from flobc.learning.data.task_uri import ENCODING, format_encoding
-from flobc.learning.frameworks.tensor_files import WEIGHTS, TensorReport, compare_tensors, has_plain_header
+from flobc.learning.frameworks.tensor_files import WEIGHTS, TensorReport, has_plain_header
 from flobc.learning.privacy.accountant import get_epsilon
-from flobc.learning.task_api.model_files import find_other_file, list_model_files
-from flobc.learning.task_api.task import compute_tensor_digest
+from flobc.learning.task_api.model_files import list_model_files
 from flobc.learning.user_code.importing import REQUIREMENTS
 from flobc.model_export.signature import SIGNATURE
+from flobc.model_export.weights import RULE, breaking, build_unproven, check_weights, read_genesis
 from flobc.old_formats.layouts import decode_stored, decode_stored_genesis
-from flobc.protocol.blocks import Block, CertifiedHeader, Header, Reconfigurations, compute_header_digest
+from flobc.protocol.blocks import Block, CertifiedHeader, Reconfigurations, compute_header_digest
 from flobc.protocol.certificates import find_configuration, require_quorum
-from flobc.protocol.encoding import encode, tagged
-from flobc.protocol.genesis import Genesis, get_chain_id, place_tensors
+from flobc.protocol.encoding import encode
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import short_id
-from flobc.protocol.quorum import get_quorum
 from flobc.protocol.roles.light_client import require_body, require_certified
-from flobc.protocol.versions import find_release, read_format
 from flobc.study_proof.chain_study import build_annotations, read_study, validate_height, validate_trainers
 from flobc.study_proof.proof import StartedStudy, validate_configuration
-from flobc.study_proof.record_files import (
-    get_record_path,
-    list_missing,
-    load_records,
-    read_statuses,
-)
+from flobc.study_proof.record_files import get_record_path, list_missing, load_records, read_statuses
 from flobc.study_proof.records import Status
 from flobc.study_proof.stored_study import list_proven
 from flobc.text.formatting import show_count
 
-ABSENT = "absent_tensors"
-CONVERTED = "has_converted_tensors"
-"""The manifest's key that says that the model's library wrote other tensors than those of the chain."""
-_RULE = "CHAIN-37"
 _LENGTH_BYTES = 4
-_OVERRIDING = re.compile(
-    r"(?i)(base/)?((added_tokens|special_tokens_map|adapter_config|(pre)?processor_config)\.json|tokenizer.*)"
-)
-"""Files with which libraries would change a certified tokenizer or model."""
 
 
 @dataclass(frozen=True)
@@ -219,16 +196,16 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
         VersionError: This release cannot read the folder.
         DataError: The genesis cannot be used.
     """
-    with damage_breaks(0, _RULE):
+    with damage_breaks(0, RULE):
         require_regular_files(folder)
-    genesis, release = _read_genesis(folder, chain_id)
+    genesis, release = read_genesis(folder, chain_id)
 
-    with _breaking(0):
+    with breaking(0):
         _require_no_results(folder)
-    manifest, head, reconfigurations, tensors = _check_weights(folder, genesis)
+    manifest, head, reconfigurations, tensors = check_weights(folder, genesis)
     height = 0 if head is None else head.header.height
 
-    with _breaking(height):
+    with breaking(height):
         history = _read_history(folder, genesis, head, reconfigurations)
 
         study = _read_study(folder, genesis, federation_id)
@@ -240,7 +217,7 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
         _validate_files(manifest["files"], hash_files(folder))
 
     if tensors is None:
-        raise _build_unproven(height)
+        raise build_unproven(height)
 
     report = ModelReport(
         genesis=genesis,
@@ -255,102 +232,6 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
         release=release,
     )
     return replace(report, files=_build_inventory(folder, report))
-
-
-def require_unchanged(export: Path) -> str | None:
-    """Check that an export has the weights that its header certifies, without reading the blocks that led to it.
-
-    A single file has no proof, so it is only compared with the manifest beside it, if there is one.
-
-    Returns:
-        A warning if there was nothing to compare the weights with.
-
-    Raises:
-        VerificationError: A weight or the encoding was changed, or nothing proves them.
-        VersionError: This release cannot read the folder.
-    """
-    folder = export if export.is_dir() else export.parent
-    if is_model_folder(folder):
-        genesis, _ = _read_genesis(folder, None)
-        checked = _check_weights(folder, genesis)
-        if checked.tensors is None:
-            raise _build_unproven(checked.manifest["height"])
-        return None
-
-    with suppress(OSError, ValueError, RecursionError, LookupError, TypeError, DataError):  # it is no manifest of this
-        manifest_file = export.with_suffix(".json")
-        manifest = json.loads(read_document(manifest_file))
-        digest = manifest["files"][export.name]
-        with export.open("rb") as file:
-            if hashlib.file_digest(file, "sha256").hexdigest() != digest:
-                raise VerificationError(
-                    manifest["height"], _RULE, f"{export.name} was changed after the export, by {manifest_file.name}."
-                )
-        return None
-    return f"The weights of {export.name} are not checked, because no manifest lies beside it; use the whole export."
-
-
-class _Weights(NamedTuple):
-    """A checked manifest, its header, the reconfigurations before that, and its tensors, or None if converted."""
-
-    manifest: Mapping[str, Any]
-    head: CertifiedHeader | None
-    reconfigurations: Reconfigurations
-    tensors: TensorReport | None
-
-
-def _check_weights(folder: Path, genesis: Genesis) -> _Weights:
-    """Check the header's certificate, and against that header all that decides the model's outputs."""
-    with _breaking(0):
-        manifest, head, claimed_reconfigurations = read_manifest(folder, genesis.version)
-    height = 0 if head is None else head.header.height
-
-    with _breaking(height):
-        # The model's own block may be a reconfiguration too, but only earlier ones apply to it.
-        certified_reconfigurations = certify_headers(genesis, claimed_reconfigurations, head)
-        reconfigurations = tuple(item for item in certified_reconfigurations if item.header.height < height)
-
-        _validate_claims(manifest, describe_model(genesis, head, reconfigurations))
-        _validate_encoding(manifest, genesis)
-        tensors = _check_tensors(folder, genesis, manifest)
-        _validate_model_files(folder, genesis, manifest)
-    return _Weights(manifest, head, reconfigurations, tensors)
-
-
-@contextmanager
-def _breaking(height: int) -> Iterator[None]:
-    """Context manager: a file that is wrong or unreadable breaks the rule of a model's folder at this height."""
-    try:
-        yield
-    except VersionError:
-        raise
-    except (UsageError, OSError) as error:
-        problem = str(error).partition(";")[0]  # without the advice that follows the semicolon
-        if isinstance(error, OSError) and error.filename:
-            problem = f"{Path(error.filename).name} cannot be read ({error.strerror})"
-        raise VerificationError(height, _RULE, f"{problem}.") from error
-
-
-def _build_unproven(height: int) -> IncompleteError:
-    return IncompleteError(
-        height,
-        "complete verification",
-        f"{VECTOR} is certified, but the manifest says that the model's library converted the other files, so they "
-        "cannot be compared with it; ask for the chain, and export the model as one .safetensors file.",
-    )
-
-
-def _read_genesis(folder: Path, chain_id: bytes | None) -> tuple[Genesis, str | None]:
-    """Return the folder's genesis, which must have the id ``chain_id`` if given, and the release that wrote it."""
-    try:
-        release = _read_release(folder)
-        genesis = require_usable(load_genesis_file(folder / GENESIS, release, decode_stored_genesis), str(folder))
-    except VersionError as error:
-        _require_genesis_digest(folder, chain_id)
-        raise type(error)(f"{error} Nothing was checked, so it may also be forged.") from error
-
-    require_chain_id(genesis, chain_id)
-    return genesis, release
 
 
 def _build_inventory(folder: Path, report: ModelReport) -> Inventory:
@@ -378,29 +259,6 @@ def _build_inventory(folder: Path, report: ModelReport) -> Inventory:
         proven_files.update(get_record_path(Status, name) for name in report.statuses)
         unproven_parts |= list_missing(Status, report.study, report.statuses)
     return build_inventory(present_files, proven_files, unproven_parts)
-
-
-def _read_release(folder: Path) -> str | None:
-    """Return the release that the manifest names. A later format raises VersionError."""
-    try:
-        manifest = json.loads(read_document(folder / MANIFEST))
-        read_format(FORMAT, manifest, str(folder / MANIFEST))
-    except VersionError:
-        raise
-    except OSError, ValueError, RecursionError, DataError:  # ``_read_manifest`` reports it as damage
-        return None
-    return find_release(manifest)
-
-
-def _require_genesis_digest(folder: Path, chain_id: bytes | None) -> None:
-    """Check the chain id without decoding the genesis. This exposes a forger who claims another version."""
-    path = folder / GENESIS
-    if (
-        chain_id
-        and path.is_file()
-        and hashlib.sha256(tagged(Genesis.__name__, read_document(path))).digest() != chain_id
-    ):
-        raise VerificationError(0, "CHAIN-1", f"this is not the expected chain {chain_id.hex()}; get another copy.")
 
 
 def _require_no_results(folder: Path) -> None:
@@ -439,21 +297,6 @@ def _validate_consented(study: StartedStudy, height: int, reconfigurations: Reco
     validate_trainers(study, history.trained)
 
 
-def _validate_claims(manifest: Mapping[str, Any], proved: Mapping[str, Any]) -> None:
-    for name, value in proved.items():
-        if manifest.get(name) != value:
-            raise DataError(f"the field {name} of {MANIFEST} differs from the chain")
-
-
-def _validate_encoding(manifest: Mapping[str, Any], genesis: Genesis) -> None:
-    """Check the manifest's encoding, from which predictions take the columns and the names of the classes."""
-    agreed = next((tensor.digest for tensor in genesis.model.tensors if tensor.name == ENCODING), None)
-    if agreed and ENCODING in manifest:
-        data = format_encoding(manifest[ENCODING])
-        if compute_tensor_digest("uint8", (len(data),), data) != agreed:
-            raise DataError(f"the field {ENCODING} of {MANIFEST} differs from the chain")
-
-
 def _validate_files(manifest_digests: Mapping[str, str], actual_digests: Mapping[str, str]) -> None:
     """Check that the folder's files and their digests are exactly those that the manifest lists."""
     for name in sorted(manifest_digests.keys() | actual_digests.keys()):
@@ -463,33 +306,6 @@ def _validate_files(manifest_digests: Mapping[str, str], actual_digests: Mapping
             raise DataError(f"the file {name!r} was added after the export")
         if manifest_digests[name] != actual_digests[name]:
             raise DataError(f"the file {name!r} was changed after the export")
-
-
-def _validate_model_files(folder: Path, genesis: Genesis, manifest: Mapping[str, Any]) -> None:
-    """Check tokenizer, chat template and adapter configuration (CHAIN-38). An export without the task has none."""
-    certified_files = list_model_files(genesis.model)
-    present_files = [name for name in list_files(folder) if name in certified_files or _OVERRIDING.fullmatch(name)]
-    if not certified_files or not (present_files or any(folder.glob("*config.json"))):
-        return
-
-    differing_file = find_other_file(folder, genesis.model)
-    if differing_file is not None:
-        raise DataError(f"the file {differing_file!r} is missing, or is not the one that the chain certifies")
-    for name in present_files:
-        if name not in certified_files and not manifest.get(CONVERTED):
-            raise DataError(f"the chain's model has no file {name!r}")
-
-
-def _check_tensors(folder: Path, genesis: Genesis, manifest: Mapping[str, Any]) -> TensorReport | None:
-    """Check the vector, and the tensors in the files. Return None if the manifest says that these are converted."""
-    vector = read_vector(folder, genesis, manifest["model_digest"])
-    if manifest.get(CONVERTED):
-        return None
-
-    report = compare_tensors(folder, genesis.model, vector)
-    if report.absent and list(report.absent) != manifest.get(ABSENT):
-        raise DataError(f"the frozen tensor {report.absent[0]!r} is missing in the files")
-    return report
 
 
 def read_folder_blocks(folder: Path) -> Iterator[Block]:
@@ -551,69 +367,3 @@ def _read_history(
     is_epsilon_known = head is None or 1 in heights or has_everyone
     epsilon = get_epsilon(genesis.params.privacy, most_updates) if is_epsilon_known else None
     return History(heights, tuple(header_digests), blocks_by_trainer, totals, epsilon)
-
-
-def describe_model(genesis: Genesis, block: CertifiedHeader | None, known: Reconfigurations) -> dict[str, Any]:
-    """Return the fields of a manifest that follow from the chain.
-
-    Args:
-        genesis: The chain's genesis.
-        block: The model's header with its certificate, or None for the first model.
-        known: The chain's reconfigurations. Only those before the block are listed.
-    """
-    header = None if block is None else block.header
-    seals = () if block is None else block.certificate
-    height = 0 if header is None else header.height
-    validators = genesis.validators if header is None else header.validators
-
-    return {
-        "task": genesis.task,
-        "chain": get_chain_id(genesis).hex(),
-        "height": height,
-        "model_digest": (genesis.initial_model if header is None else header.model).hex(),
-        "header_digest": None if header is None else compute_header_digest(header).hex(),
-        "header": None if header is None else encode(header).hex(),
-        "header_fields": None if header is None else _describe_header(header),
-        "quorum": get_quorum(len(validators)),
-        "validators": [key.hex() for key in validators],
-        "configured_at": 0 if header is None else header.configured_at,
-        "reconfigurations": [encode(item).hex() for item in known if item.header.height < height],
-        "trainers": [key.hex() for key in genesis.trainers],
-        "certificate": [{"validator": seal.validator.hex(), "signature": seal.signature.hex()} for seal in seals],
-        "chunk_size": genesis.model.chunk_size,
-        **_describe_tensors(genesis),
-    }
-
-
-def _describe_tensors(genesis: Genesis) -> dict[str, Any]:
-    """Return the manifest's lists of tensors: those in the vector with their coordinates, and the frozen ones."""
-    in_vector = [
-        {
-            "name": tensor.name,
-            "shape": list(tensor.shape),
-            "dtype": tensor.dtype,
-            "kind": tensor.kind,
-            "coordinates": [start, stop],
-        }
-        for tensor, start, stop in place_tensors(genesis.model.tensors)
-    ]
-
-    frozen = [
-        {"name": tensor.name, "shape": list(tensor.shape), "dtype": tensor.dtype, "sha256": tensor.digest.hex()}
-        for tensor in genesis.model.tensors
-        if tensor.kind == "frozen"
-    ]
-    return {"tensors": in_vector, "frozen_tensors": frozen}
-
-
-def _describe_header(header: Header) -> dict[str, Any]:
-    return {
-        "parent": header.parent.hex(),
-        "closing_position": header.closing_position,
-        "log_digest": header.log_digest.hex(),
-        "decisions_root": header.decisions_root.hex(),
-        "passes_root": header.passes_root.hex(),
-        "backstop": header.backstop.name.lower(),
-        "state": header.state.hex(),
-        "model": header.model.hex(),
-    }

@@ -11,7 +11,8 @@ from flobc.learning.frameworks.huggingface import build_hugging_face_task, token
 from flobc.learning.frameworks.pytorch.determinism import own_randomness
 from flobc.learning.learners.task_adapter import as_workload
 from flobc.model_export.export import export_folder
-from flobc.model_export.proof import CONVERTED, verify_model
+from flobc.model_export.proof import verify_model
+from flobc.model_export.weights import CONVERTED
 
 WORDS = ("<unk>", "<end>", "system", "user", "assistant", "what", "says", "cat", "dog", "meow", "woof", "please")
 TEMPLATE = (

@@ -49,7 +49,8 @@ from flobc.learning.task_api.task import DataSource, Splits, Vector
 from flobc.learning.tasks.registry import get_agreed_workload
 from flobc.model_export.card import NO_TEST_SET
 from flobc.model_export.export import export_folder, export_model
-from flobc.model_export.proof import read_folder_blocks, require_unchanged
+from flobc.model_export.proof import read_folder_blocks
+from flobc.model_export.weights import require_unchanged
 from flobc.ops.polling import wait_until
 from flobc.preparation.data_shards import find_source
 from flobc.preparation.export_check import require_no_persons
