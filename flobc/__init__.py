@@ -58,7 +58,9 @@ if TYPE_CHECKING:
         Vector,
     )
     from flobc.learning.task_api.train_settings import TrainSettings
+    from flobc.learning.tasks.predictions import Predictions
     from flobc.learning.tasks.registry import get_task
+    from flobc.model_export.loaded_model import Model, load_model
     from flobc.protocol.chain_metric import ChainMetric
     from flobc.protocol.context import Context, Trainer, Update
     from flobc.research.attacks.byzantine_validators import FalseVotes, ValidatorAttack
@@ -88,6 +90,7 @@ __all__ = [
     "GradientTask",
     "LoopDeclaringTask",
     "MeasuringTask",
+    "Model",
     "ModelInfo",
     "Objective",
     "OmniscientAttack",
@@ -95,6 +98,7 @@ __all__ = [
     "PartitionedTask",
     "PersonalizedTask",
     "PredictingTask",
+    "Predictions",
     "RuleCheck",
     "RunResult",
     "RunSettings",
@@ -130,6 +134,7 @@ __all__ = [
     "get_public_seed",
     "get_task",
     "load_experiment",
+    "load_model",
     "read_examples",
     "run",
     "run_experiment",

@@ -40,25 +40,32 @@ _OVERRIDING = re.compile(
 """Files with which libraries would change a certified tokenizer or model."""
 
 
-def require_unchanged(export: Path) -> str | None:
+def require_unchanged(export: Path, chain_id: bytes | None = None) -> Mapping[str, Any] | None:
     """Check that an export has the weights that its header certifies, without reading the blocks that led to it.
 
     A single file has no proof, so it is only compared with the manifest beside it, if there is one.
 
+    Args:
+        export: The folder or the file.
+        chain_id: The id that a folder's chain must have.
+
     Returns:
-        A warning if there was nothing to compare the weights with.
+        A folder's manifest. For a file, an empty one, or None if there was nothing to compare the weights with.
 
     Raises:
         VerificationError: A weight or the encoding was changed, or nothing proves them.
         VersionError: This release cannot read the folder.
+        UsageError: A ``chain_id`` was given for a file.
     """
     folder = export if export.is_dir() else export.parent
     if is_model_folder(folder):
-        genesis, _ = read_genesis(folder, None)
+        genesis, _ = read_genesis(folder, chain_id)
         checked = check_weights(folder, genesis)
         if checked.tensors is None:
             raise build_unproven(checked.manifest["height"])
-        return None
+        return checked.manifest
+    if chain_id is not None:
+        raise UsageError(f"{export.name} does not prove its chain; export a folder, with an --out without extension.")
 
     with suppress(OSError, ValueError, RecursionError, LookupError, TypeError, DataError):  # it is no manifest of this
         manifest_file = export.with_suffix(".json")
@@ -69,7 +76,12 @@ def require_unchanged(export: Path) -> str | None:
                 raise VerificationError(
                     manifest["height"], RULE, f"{export.name} was changed after the export, by {manifest_file.name}."
                 )
-        return None
+        return {}
+    return None
+
+
+def describe_unchecked(export: Path) -> str:
+    """Return the warning for a file that :func:`require_unchanged` could compare with nothing."""
     return f"The weights of {export.name} are not checked, because no manifest lies beside it; use the whole export."
 
 

@@ -23,7 +23,7 @@ def iterate_sheet(rows: Iterable[Sequence[object]]) -> Iterator[str]:
     """
     yield BYTE_ORDER_MARK
     for batch in batched(rows, _ROWS_AT_ONCE, strict=False):
-        yield format_plain_csv(map(_keep_as_text, row) for row in batch)
+        yield _format_plain_csv(map(keep_as_text, row) for row in batch)
 
 
 def build_sheet(titles: Sequence[str], rows: Iterable[Mapping[str, Any]]) -> str:
@@ -31,12 +31,12 @@ def build_sheet(titles: Sequence[str], rows: Iterable[Mapping[str, Any]]) -> str
     return "".join(iterate_sheet([titles, *([row.get(title) for title in titles] for row in rows)]))
 
 
-def format_plain_csv(rows: Iterable[Iterable[object]]) -> str:
-    """Return rows as CSV for a program, with each cell as it is."""
+def _format_plain_csv(rows: Iterable[Iterable[object]]) -> str:
     text = io.StringIO()
     csv.writer(text, lineterminator="\n").writerows(rows)
     return text.getvalue()
 
 
-def _keep_as_text(cell: object) -> object:
+def keep_as_text(cell: object) -> object:
+    """Return a cell with an apostrophe wherever a spreadsheet would begin a formula."""
     return _FORMULA.sub(r"\1'", cell) if isinstance(cell, str) and not _NEGATIVE_NUMBER.fullmatch(cell) else cell

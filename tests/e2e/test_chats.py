@@ -20,7 +20,7 @@ from flobc.learning.learners.task_adapter import as_workload
 from flobc.learning.task_api.model_spec import build_model_spec
 from flobc.learning.task_api.validation_budget import sample_evenly
 from flobc.learning.tasks.evaluate import evaluate_export
-from flobc.learning.tasks.predict import predict
+from flobc.model_export.loaded_model import load_model
 from flobc.model_export.proof import hash_files, verify_model
 from flobc.preparation.genesis_builder import validate_same_model
 from flobc.studies.results.measuring import describe_site, measure_site
@@ -60,7 +60,11 @@ def test_parties_tune_a_model_that_answers_and_stops(tune, capsys):
     if tune.startswith("all"):
         settings = json.loads((file := Path("out/generation_config.json")).read_text())
         file.write_text(json.dumps(settings | {"repetition_penalty": 1e6, "no_repeat_ngram_size": 1, "num_beams": 2}))
-    assert predict(Path("out"), Path("new.jsonl")).values == ["meow", "woof woof"]
+    model = load_model("out")
+    chats = list(map(json.loads, Path("new.jsonl").read_text().splitlines()))
+    with Path("new.jsonl").open("rb") as stream:
+        for inputs in (Path("new.jsonl"), stream, chats):
+            assert model.predict(inputs).values.tolist() == ["meow", "woof woof"]
     rows = evaluate_export(Path("out"), Path("chats.jsonl"), "site").rows
     assert [(row["examples"], row["accuracy"]) for row in rows] == [(60, 1), (20, 1), (20, 1), (20, 1)]
 
@@ -104,10 +108,10 @@ def test_invalid_tokenizer_template_or_adapter_configuration(base):
     weights = {name: 2 * values for name, values in load_file(base / "model.safetensors").items()}
     base.rename("moved")
     with pytest.raises(UsageError, match=r"not on this machine; .* set base_model_name_or_path"):
-        predict(Path("out"), Path("chats.jsonl"))
+        load_model(Path("out")).predict(Path("chats.jsonl"))
     save_file(weights, shutil.copytree("moved", base) / "model.safetensors")
     with pytest.raises(UsageError, match="differs from the chain's"):
-        predict(Path("out"), Path("chats.jsonl"))
+        load_model(Path("out")).predict(Path("chats.jsonl"))
 
 
 TURNS = build_chat("cat says meow", "meow", "dog", "woof")

@@ -14,8 +14,8 @@ from flobc import DataSource, get_task, run
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.main import main
 from flobc.errors import DataError, UsageError
-from flobc.learning.tasks.predict import predict
 from flobc.model_export.export import export_folder
+from flobc.model_export.loaded_model import load_model
 from flobc.model_export.proof import verify_model
 from tests.support.pretrained import SMALLER, write_bert, write_smaller, write_stripes, write_topics
 
@@ -57,9 +57,13 @@ def test_texts_become_a_pipeline_in_two_commands(transformers, capfd):
     answers = transformers.pipeline("text-classification", "moved")(["the judge and the jury", "pasta with cheese"])
     assert [answer["label"] for answer in answers] == ["law", "food"]
     Path("new.csv").write_text("message\nthe judge and the jury\npasta with cheese\n")
-    predictions = predict(folder, Path("new.csv"))
-    assert predictions.values == ["law", "food"]
+    predictions = load_model(folder).predict(Path("new.csv"))
+    assert predictions.values.tolist() == ["law", "food"]
     assert predictions.probabilities["law"][0] == pytest.approx(answers[0]["score"], abs=1e-4)
+    model = load_model(folder)
+    for texts in (["the judge and the jury", "pasta with cheese"], {"message": predictions.inputs["message"]}):
+        assert model.predict(texts).probabilities["law"] == pytest.approx(predictions.probabilities["law"])
+    assert model.predict("pasta with cheese").values.tolist() == ["food"]
     adapted = pytest.importorskip("peft").AutoPeftModelForSequenceClassification.from_pretrained("moved", num_labels=3)
     tokens = transformers.AutoTokenizer.from_pretrained("moved")("pasta with cheese", return_tensors="pt")
     assert adapted(**tokens).logits.softmax(1).max().item() == pytest.approx(answers[1]["score"], abs=1e-4)
@@ -87,7 +91,7 @@ def test_images_are_learnt_on_a_backbone_of_timm(transformers, size):
     export_folder(result.open_chain(), Path("out"), workload=result.prepared.workload)
     assert not verify_model(Path("out")).tensors.absent
 
-    predictions = predict(Path("out"), images / "down" / "0.png")
+    predictions = load_model(Path("out")).predict(images / "down" / "0.png")
     answer = transformers.pipeline("image-classification", "out")(str(images / "down" / "0.png"))[0]
     assert answer["label"] == predictions.values[0] == "down"
     assert answer["score"] == pytest.approx(predictions.probabilities["down"][0], abs=1e-4)
@@ -119,7 +123,7 @@ def test_the_file_and_the_folder_predict_like_the_chain(options):
     for out in ("folder", "file.safetensors"):
         assert main(["model", "export", "run", "--out", out]) == 0
 
-    from_file = predict(Path("file.safetensors"), Path("topics.csv"))
+    from_file = load_model(Path("file.safetensors")).predict(Path("topics.csv"))
     shutil.rmtree("bert")
     assert main(["model", "predict", "folder", "topics.csv", "--out", "predicted.csv"]) == 0
 
@@ -166,7 +170,7 @@ def test_every_export_scales_images_to_the_size_of_the_run(transformers, tune):
     assert classifier.preprocess(str(image))["pixel_values"].shape == (1, 3, 40, 40)
     scores = {answer["label"]: answer["score"] for answer in classifier(str(image))}
     for out in ("folder", "file.safetensors"):
-        assert predict(Path(out), image).probabilities["down"][0] == pytest.approx(scores["down"], abs=1e-4)
+        assert load_model(Path(out)).predict(image).probabilities["down"][0] == pytest.approx(scores["down"], abs=1e-4)
 
     continued = get_task(f"data:images?model=timm/resnet18.a1_in1k&tune={tune}&start_from=file.safetensors")
     assert continued.load(DataSource()).test.features["pixel_values"].shape[2:] == (40, 40)

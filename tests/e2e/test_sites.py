@@ -18,7 +18,7 @@ from flobc.cli.main import main
 from flobc.explorer.state import Explorer
 from flobc.learning.data.loaded_data import DataOptions
 from flobc.learning.data.loader import load_own
-from flobc.learning.tasks.predict import predict
+from flobc.model_export.loaded_model import load_model
 from tests.support.pretrained import write_stripes
 from tests.support.waiting import wait_until
 
@@ -137,8 +137,8 @@ def test_a_block_and_its_export_are_evaluated_like_the_predictions(flobc):
 
     rows = flobc("model evaluate m.safetensors --data sites")[0]["sites"]
     assert flobc("model evaluate run --data sites")[0]["sites"] == rows
-    predictions = predict(Path("m.safetensors"), Path("sites/west.csv"))
-    is_ill = np.array(predictions.columns["ill"]) == "yes"
+    predictions = load_model(Path("m.safetensors")).predict(Path("sites/west.csv"))
+    is_ill = np.array(predictions.inputs["ill"]) == "yes"
     assert by_site(rows, "examples") == {"all": 700, "north": 300, "south": 300, "west": 100}
     assert by_site(rows, "roc_auc")["west"] == pytest.approx(roc_auc_score(is_ill, predictions.probabilities["yes"]))
     assert by_site(rows, "loss")["west"] == pytest.approx(log_loss(is_ill, predictions.probabilities["yes"]), rel=1e-4)
@@ -287,11 +287,11 @@ def test_r2_and_mae_are_those_of_the_measured_examples(flobc):
         write_columns(f"noise/{name}.csv", x=rng.normal(size=100), y=rng.normal(50, deviation, 100))
     summary, _ = flobc("run --data noise --label y --rounds 1 --steps 3 --trainers 2 --validators 1 --dir run")
     flobc("model export run --out model")
-    predictions = predict(Path("model"), Path("noise"))
+    predictions = load_model(Path("model")).predict(Path("noise"))
     rows = flobc("model evaluate model --data noise")[0]["sites"]
     for site in ("train", "test"):
-        chosen = np.array(predictions.columns["file"]) == f"{site}.csv"
-        pair = [np.array(cells, float)[chosen] for cells in (predictions.columns["y"], predictions.values)]
+        chosen = np.array(predictions.inputs["file"]) == f"{site}.csv"
+        pair = [np.array(cells, float)[chosen] for cells in (predictions.inputs["y"], predictions.values)]
         assert by_site(rows, "r2")[site] == pytest.approx(r2_score(*pair), abs=1e-4)
         assert by_site(rows, "mae")[site] == pytest.approx(mean_absolute_error(*pair), abs=1e-4)
     assert summary["test_r2"] == pytest.approx(by_site(rows, "r2")["test"], abs=1e-5)

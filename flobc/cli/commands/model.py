@@ -1,4 +1,4 @@
-"""``flobc model``: export a chain's model, evaluate it, and predict with it."""
+"""``flobc model export`` and ``evaluate``: write a chain's model as files, and measure it."""
 
 import json
 import tempfile
@@ -8,9 +8,6 @@ from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
-import click
-
-from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.analysis import delivered_model
 from flobc.analysis.site_table import read_block_measurements
 from flobc.chain.best_model import describe_best, find_only_best, list_better_tested
@@ -23,9 +20,9 @@ from flobc.chain.readers.decryption_keys import attach_decryption_keys
 from flobc.chain.run_directory import CODE, is_run_directory, load_settings, load_stored_genesis, load_tests
 from flobc.chain.verification import require_chain_id
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options, require_height
-from flobc.cli.click_extensions import Group, argument, bundle, flag, option
+from flobc.cli.click_extensions import bundle, command, flag, option
 from flobc.cli.output import Console, describe_rows, show_share
-from flobc.cli.run_directories import check_parent_folder, require_unused
+from flobc.cli.run_directories import check_parent_folder
 from flobc.cli.shared_options import (
     FILE,
     NAME,
@@ -37,7 +34,7 @@ from flobc.cli.shared_options import (
     timeout_option,
 )
 from flobc.config.directories import get_data_directory
-from flobc.config.value_types import ValueType, path, whole
+from flobc.config.value_types import ValueType, whole
 from flobc.errors import DataError, TransientError, UsageError
 from flobc.host.documents import read_document
 from flobc.learning.data.task_uri import PREFIX, parse_data_name
@@ -50,7 +47,7 @@ from flobc.learning.tasks.registry import get_agreed_workload
 from flobc.model_export.card import NO_TEST_SET
 from flobc.model_export.export import export_folder, export_model
 from flobc.model_export.proof import read_folder_blocks
-from flobc.model_export.weights import require_unchanged
+from flobc.model_export.weights import describe_unchecked, require_unchanged
 from flobc.ops.polling import wait_until
 from flobc.preparation.data_shards import find_source
 from flobc.preparation.export_check import require_no_persons
@@ -61,7 +58,6 @@ from flobc.protocol.best_model import get_monitored
 from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis
 from flobc.study_proof.stored_study import read_annotations
-from flobc.text.spreadsheets import format_plain_csv, iterate_sheet
 
 if TYPE_CHECKING:
     from flobc.learning.tasks.training_overlap import Training
@@ -73,12 +69,7 @@ _HEIGHT = ValueType(
 )
 
 
-@click.group(cls=Group)
-def model() -> None:
-    """Export a chain's model, evaluate it, and predict with it."""
-
-
-@model.command(example="model export chain --out model.safetensors")
+@command(example="model export chain --out model.safetensors")
 @chain_argument
 @option("--out", FILE, "the .safetensors file to write, or a new folder", required=True)
 @option("--height", _HEIGHT, "height of the model, or best: the best one by validation (default: the newest)")
@@ -312,7 +303,7 @@ def _require_model_info(workload: Workload) -> None:
             raise
 
 
-@model.command(example="model evaluate churn.safetensors --data new-customers.csv")
+@command(example="model evaluate churn.safetensors --data new-customers.csv")
 @chain_argument
 @option("--data", PATH, "a table, a folder of tables, or a folder of images; all its examples are used")
 @option("--partition-by", NAME, "a column such as hospital, or folder for images; each site gets its own results")
@@ -345,10 +336,10 @@ def evaluate(
     if root is not None and is_exported_model(root):
         if data is None or height is not None or task_name:
             raise UsageError(f"{root.name} is one exported model, so it needs --data and takes no --height or --task.")
-        warning = require_unchanged(root)
+        is_checked = require_unchanged(root) is not None
         results = evaluate_export(root, data, partition_by or "", _read_training(root))
-        if warning:
-            console.warn(warning)
+        if not is_checked:
+            console.warn(describe_unchecked(root))
         print_results(results.rows, results.notes, console, results.test_rows)
         return
 
@@ -501,39 +492,3 @@ def print_results(
     metrics = list(table_rows[0])[2:]  # the columns after "site" and "examples"
     cells = [(row["site"], str(row["examples"]), *(show_share(row[name]) for name in metrics)) for row in table_rows]
     console.answer(data, "\n".join(notes) or None, (("site", "examples", *metrics), cells))
-
-
-@model.command(example="model predict churn.safetensors customers.csv --out predicted.csv")
-@argument("model_file", path("MODEL"))
-@argument("file", PATH)
-@option("--out", FILE, "write the table with its predictions to this new file (default: stdout)")
-def predict(model_file: Path, file: Path, out: Path | None, console: Console) -> None:
-    """Predict the label of each line of a table, or of images, with an exported model.
-
-    MODEL is the exported file or folder of a model that was trained with --data. PATH is a table with the model's
-    columns, a folder of such tables, or images. A chat model answers each line of a .jsonl file.
-    """
-    from flobc.learning.tasks.predict import predict as run_model  # noqa: PLC0415 - loads torch
-
-    require_unused(out)
-    warning = require_unchanged(model_file)
-    predictions = run_model(model_file, file)
-    if warning:  # only now, because the file may be no model at all
-        console.warn(warning)
-    if console.json:
-        probabilities = predictions.probabilities
-        data = {"label": predictions.label, "predictions": list(predictions.values), "probabilities": probabilities}
-        console.answer(data)
-        return
-
-    columns = {**predictions.columns, f"predicted {predictions.label}": predictions.values}
-    for name, shares in (predictions.probabilities or {}).items():
-        # Significant digits, so that rows can be ranked by the probability of a very rare class.
-        columns[f"probability {name}"] = [f"{share:.6g}" for share in shares]
-
-    rows = [list(columns), *zip(*columns.values(), strict=True)]
-    if out is None:
-        print(format_plain_csv(rows), end="")
-        return
-    write_atomically(out, map(str.encode, iterate_sheet(rows)), overwrite=False)
-    console.answer({}, (("written", out), ("predictions", len(predictions.values))))

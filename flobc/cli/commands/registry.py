@@ -26,7 +26,7 @@ SECTIONS = {
     ),
     "Data, models and documentation": (
         LazyCommand("data", "flobc.cli.commands.data:data", "describe | merge | split | fetch | list"),
-        LazyCommand("model", "flobc.cli.commands.model:model", "export | evaluate | predict"),
+        LazyCommand("model", "flobc.cli.commands.model_group:model", "export | evaluate | predict"),
         LazyCommand("list", "flobc.cli.commands.listing:listing", "tasks | presets | attacks | rules | examples"),
         LazyCommand("docs", "flobc.cli.commands.docs:docs", "Show a page of the documentation"),
     ),

@@ -9,18 +9,10 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError
-from flobc.learning.data.disclosure import (
-    protect_moments,
-)
-from flobc.learning.data.division import (
-    Names,
-    divide_examples,
-    require_no_copied_file,
-)
+from flobc.learning.data.disclosure import protect_moments
+from flobc.learning.data.division import Names, divide_examples, require_no_copied_file
 from flobc.learning.data.loaded_data import ARRAYS, DataOptions, LoadedData, build_splits, show_first
-from flobc.learning.data.party_files import (
-    read_examples,
-)
+from flobc.learning.data.party_files import read_examples
 from flobc.learning.task_api.copies import number_array_copies
 from flobc.learning.task_api.task import Examples, Indices, concatenate
 
@@ -144,11 +136,15 @@ def _standardise(
     """Return arrays as the encoding says, divided into ``rows`` for training, validation and test."""
     values = np.asarray(examples.features)
     encoding = {"format": ARRAYS, "shape": list(values.shape[1:]), **encoding}
-    scaled = ((values - np.array(encoding["mean"])) / np.array(encoding["scale"])).astype(np.float32)
-
-    encoded = Examples(scaled, examples.labels)
+    encoded = Examples(standardise_arrays(values, encoding), examples.labels)
     splits = build_splits([encoded[part] for part in rows], rows, groups)
     return LoadedData(splits, encoding, (describe_arrays(name, len(values), encoding),))
+
+
+def standardise_arrays(values: npt.NDArray[Any], encoding: Mapping[str, Any]) -> npt.NDArray[np.float32]:
+    """Return features of shape (N, ...) as the model's inputs."""
+    scaled: npt.NDArray[np.float64] = (values - np.array(encoding["mean"])) / np.array(encoding["scale"])
+    return scaled.astype(np.float32)
 
 
 def describe_arrays(name: str, count: int, encoding: Mapping[str, Any]) -> str:

@@ -113,7 +113,7 @@ class FileCells:
             shown = find_shown_signs(head)
             if sign == "," and shown != {","}:
                 return None
-            if shown != {"."} and any(b"." in _get_bytes(chunk) for chunk in texts.chunks):
+            if shown != {"."} and any(b"." in get_bytes(chunk) for chunk in texts.chunks):
                 return None
         if sign == ",":
             texts = arrow.chunked_array(map(_replace_commas, texts.chunks), arrow.string())
@@ -125,14 +125,14 @@ class FileCells:
         return None
 
 
-def _get_bytes(texts: Any) -> bytes:
+def get_bytes(texts: Any) -> bytes:
     """Return the bytes that an array's texts lie in. Searching these is many times as fast as searching each text."""
     return bytes(texts.buffers()[2] or b"")
 
 
 def _replace_commas(texts: Any) -> Any:
     arrow = import_arrow()
-    buffers = [*texts.buffers()[:2], arrow.py_buffer(_get_bytes(texts).replace(b",", b"."))]
+    buffers = [*texts.buffers()[:2], arrow.py_buffer(get_bytes(texts).replace(b",", b"."))]
     return arrow.Array.from_buffers(texts.type, len(texts), buffers, offset=texts.offset)
 
 
@@ -165,6 +165,11 @@ class Cells(Sequence[str]):
             return texts
         arrow = import_arrow()
         return cls([FileCells(arrow.chunked_array([arrow.array(texts, arrow.string())]), form)])
+
+    @classmethod
+    def repeat(cls, text: str, count: int) -> Cells:
+        """Return this many cells with one text."""
+        return cls.from_texts([text]).select(np.zeros(count, np.int64))
 
     @classmethod
     def join(cls, columns: Sequence[Cells]) -> Cells:
@@ -220,8 +225,28 @@ class Cells(Sequence[str]):
             return [], self._rows
         if len(self.files) == 1 and "distinct" in vars(self.files[0]):
             return _select_distinct(*self.files[0].distinct, self._rows)
+        if self._span is not None:
+            return _find_distinct(texts[self._span])
         first = self._rows.min()  # pyarrow copies all chunks before it takes rows from them
         return _find_distinct(texts.slice(first, self._rows.max() + 1 - first).take(self._rows - first))
+
+    @cached_property
+    def texts(self) -> Any:
+        """The cells as a chunked Arrow array, with their surrounding spaces."""
+        arrow = import_arrow()
+        texts = arrow.chunked_array([chunk for file in self.files for chunk in file.texts.chunks], arrow.string())
+        if self._rows is None:
+            return texts
+        return texts.take(self._rows) if self._span is None else texts[self._span]
+
+    @cached_property
+    def _span(self) -> slice | None:
+        """The selected rows if they are consecutive, so that nothing has to be copied."""
+        rows = self._rows
+        is_span = (
+            rows is not None and len(rows) and rows[-1] - rows[0] == len(rows) - 1 and (rows[1:] > rows[:-1]).all()
+        )
+        return slice(int(rows[0]), int(rows[-1]) + 1) if rows is not None and is_span else None
 
     @property
     def values(self) -> list[str]:
@@ -264,7 +289,7 @@ class Cells(Sequence[str]):
     def gather(self, read: Callable[[FileCells], npt.NDArray[Any]]) -> npt.NDArray[Any]:
         """Return one value for each cell, from a function that returns one for each cell of a file."""
         values = read(self.files[0]) if len(self.files) == 1 else np.concatenate([read(file) for file in self.files])
-        return values if self._rows is None else values[self._rows]
+        return values if self._rows is None else values[self._span or self._rows]
 
     def map(self, function: Callable[[str], Any], dtype: type = object) -> npt.NDArray[Any]:
         """Return ``function(cell)`` for each cell. It is called only once for equal cells."""

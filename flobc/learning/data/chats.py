@@ -1,7 +1,7 @@
 """Read chats from JSON lines, in the formats of the library trl."""
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -119,26 +119,40 @@ def read_chats(files: Sequence[Path], *, needs_answer: bool = True) -> list[Chat
     Raises:
         DataError: A file is unreadable or empty, or has an invalid line, which the message names.
     """
-    lines = []
+    lines: list[ChatLine] = []
     for file in files:
         try:
-            # ``splitlines`` would also split at Unicode's other line breaks, which a JSON string may contain.
-            texts = file.read_text(encoding="utf-8-sig").split("\n")
-        except (OSError, UnicodeError) as error:
-            raise DataError(f"Cannot read {file} ({error}); save it as JSON lines in UTF-8.") from error
-        if not any(map(str.strip, texts)):
-            raise DataError(f"{file} holds no chats; write one on each line.")
-
-        for number, text in enumerate(texts, 1):
-            if not text.strip():
-                continue
-            place = f"Line {number} of {file.name}"
-            try:
-                record = json.loads(text)
-            except (ValueError, RecursionError) as error:
-                raise DataError(f"{place} is not valid JSON; write each chat on one line, as {_EXAMPLE}.") from error
-            lines.append(ChatLine(text, record, parse_chat(record, place, needs_answer=needs_answer), file.stem))
+            texts = file.read_bytes().splitlines()  # as bytes, because a JSON string may have Unicode's line breaks
+        except OSError as error:
+            raise _build_unreadable(file, error) from error
+        lines += parse_chat_lines(texts, file, needs_answer=needs_answer)
     return lines
+
+
+def parse_chat_lines(lines: Iterable[bytes], file: Path, *, needs_answer: bool) -> Iterator[ChatLine]:
+    """Like :func:`read_chats`, for the lines of one file as they arrive."""
+    is_empty = True
+    for number, line in enumerate(lines, 1):
+        try:
+            text = line.decode("utf-8-sig")
+        except UnicodeError as error:
+            raise _build_unreadable(file, error) from error
+        if not text.strip():
+            continue
+
+        place = f"Line {number} of {file.name}"
+        try:
+            record = json.loads(text)
+        except (ValueError, RecursionError) as error:
+            raise DataError(f"{place} is not valid JSON; write each chat on one line, as {_EXAMPLE}.") from error
+        is_empty = False
+        yield ChatLine(text, record, parse_chat(record, place, needs_answer=needs_answer), file.stem)
+    if is_empty:
+        raise DataError(f"{file} holds no chats; write one on each line.")
+
+
+def _build_unreadable(file: Path, error: Exception) -> DataError:
+    return DataError(f"Cannot read {file} ({error}); save it as JSON lines in UTF-8.")
 
 
 def read_field(lines: Sequence[ChatLine], name: str) -> list[str]:

@@ -63,8 +63,9 @@ _PER_CODE = 10
 CODES = "codes"
 _WHOLE_NUMBER = re.compile(r"(-?\d+)(?:\.0+|,00?)")
 FEW_GAPS = 0.05
-_MAX_DEVIATIONS = 10.0
+MAX_DEVIATIONS = 10.0
 """Standardised values are cut at this limit, so that an outlier cannot spoil an update."""
+RADIANS_PER_DAY = 2 * np.pi / 365.2425
 HOURS = "hours"
 _HOURS = re.compile(r"(?:([+-]?\d+) days?,? )?([+-]?)(\d+):([0-5]\d)(?::([0-5]\d(?:\.\d+)?))?")
 """A time of day, or a duration as Python and pandas write it, such as ``2 days, 3:30:00`` or ``-1 days +23:00:00``."""
@@ -182,7 +183,7 @@ def recognise_kind(table: Table, name: str) -> Column:
             column = Column(name, "date", format=name_form(filled_cells))
         except UnclearDates as error:
             raise _build_unclear_dates(table, name, str(error)) from None
-        if not _parse_column(column, table).wrong_rows:
+        if not parse_column(column, table).wrong_rows:
             return guess_codes(column, table)
 
     num_different = sum(cell.lower() not in MISSING for cell in cells.values)
@@ -215,11 +216,11 @@ def _recognise_numbers(table: Table, name: str, num_present: int) -> Column | No
         return Column(name, "unused", why="numbers the rows")
     if _are_codes(name, values, num_present):
         return None
-    if len(values) <= _FEW_CELLS and _parse_column(plain_column, table).wrong_rows:  # a few numbers mixed with texts
+    if len(values) <= _FEW_CELLS and parse_column(plain_column, table).wrong_rows:  # a few numbers mixed with texts
         return None
 
     column = guess_codes(plain_column, table)
-    wrong_rows = _parse_column(column, table).wrong_rows
+    wrong_rows = parse_column(column, table).wrong_rows
     if 0 < len(wrong_rows) <= (1 - _LARGE_SHARE) * num_present:
         raise DataError(
             f"{table.locate(wrong_rows[0])} has {cells[wrong_rows[0]]!r} in column {name!r}, where nearly all other "
@@ -244,7 +245,7 @@ def _are_codes(name: str, values: Numbers, num_present: int) -> bool:
 def guess_codes(column: Column, table: Table) -> Column:
     """Return a column of numbers or dates with the missing codes and the limits that its cells suggest."""
     cells = table.columns[column.name]
-    unparsed_cells = sorted(cells.select(np.array(_parse_column(column, table).wrong_rows, np.int64)).values)
+    unparsed_cells = sorted(cells.select(np.array(parse_column(column, table).wrong_rows, np.int64)).values)
     # A text with a digit, such as "12 H", has a value that would be lost. Many different texts are not codes.
     words = [word for word in unparsed_cells if not re.search(r"\d", word)] if len(unparsed_cells) <= _FEW_CELLS else []
 
@@ -261,7 +262,7 @@ def suspect_codes(column: Column, table: Table) -> list[str]:
     cells = table.columns[column.name]
     if column.kind == "date":
         # Only midnight, because programs also put times of day on these days.
-        is_placeholder = np.isin(_parse_column(column, table).numbers, parse_dates(PLACEHOLDER_DAYS, ISO))
+        is_placeholder = np.isin(parse_column(column, table).numbers, parse_dates(PLACEHOLDER_DAYS, ISO))
         return sorted(cells.select(np.flatnonzero(is_placeholder)).values)
 
     if column.missing:
@@ -353,12 +354,16 @@ def encode(column: Column, table: Table) -> npt.NDArray[np.float32]:
         one_hot[np.arange(len(table)), value_indices] = 1.0  # the last column is for unknown values, and is dropped
         return one_hot[:, :-1]
 
-    numbers = read_numbers(column, table)
+    return encode_numbers(column, read_numbers(column, table))
+
+
+def encode_numbers(column: Column, numbers: Numbers) -> npt.NDArray[np.float32]:
+    """Like :func:`encode`, for the result of :func:`read_numbers`."""
     is_missing = np.isnan(numbers)
     # Standardise. A date also gets its season, as the sine and cosine of its position in the year.
-    parts = [np.clip((numbers - column.mean) / column.scale, -_MAX_DEVIATIONS, _MAX_DEVIATIONS)]
+    parts = [np.clip((numbers - column.mean) / column.scale, -MAX_DEVIATIONS, MAX_DEVIATIONS)]
     if column.kind == "date":
-        angle = numbers * (2 * np.pi / 365.2425)
+        angle = numbers * RADIANS_PER_DAY
         parts += [np.sin(angle), np.cos(angle)]
 
     inputs = np.where(is_missing, 0.0, np.stack(parts)).T.astype(np.float32)
@@ -385,7 +390,7 @@ def count_changes(column: Column, table: Table) -> dict[str, int]:
     return {
         "results beyond a limit of detection, replaced by a number": int((~np.isnan(distances[is_limit])).sum()),
         "missing values, replaced by the mean": int(np.count_nonzero(np.isnan(distances))),
-        f"outliers, cut at {_MAX_DEVIATIONS:g} standard deviations": int(np.count_nonzero(distances > _MAX_DEVIATIONS)),
+        f"outliers, cut at {MAX_DEVIATIONS:g} standard deviations": int(np.count_nonzero(distances > MAX_DEVIATIONS)),
     }
 
 
@@ -440,7 +445,7 @@ def read_numbers(column: Column, table: Table) -> Numbers:
     Raises:
         DataError: A cell is neither missing nor such a value.
     """
-    numbers, wrong_rows = _parse_column(column, table)
+    numbers, wrong_rows = parse_column(column, table)
     if not wrong_rows:
         return numbers
 
@@ -454,14 +459,14 @@ def read_numbers(column: Column, table: Table) -> Numbers:
     )
 
 
-class _ParsedColumn(NamedTuple):
+class ParsedColumn(NamedTuple):
     """A column's numbers, which are NaN where a cell is missing or cannot be read, and the rows of the latter."""
 
     numbers: Numbers
     wrong_rows: list[int]
 
 
-def _parse_column(column: Column, table: Table) -> _ParsedColumn:
+def parse_column(column: Column, table: Table) -> ParsedColumn:
     """Parse a column's cells as numbers, hours or days, and apply its declared limits and missing codes."""
     cells = table.columns[column.name]
     if column.format == HOURS:
@@ -472,7 +477,7 @@ def _parse_column(column: Column, table: Table) -> _ParsedColumn:
         except UnclearDates as error:
             raise _build_unclear_dates(table, column.name, str(error)) from None
     elif not column.missing and all(cell.lower() in NO_NUMBER for cell in cells.words.values) and not column.limits:
-        return _ParsedColumn(cells.numbers, [])
+        return ParsedColumn(cells.numbers, [])
     else:
         numbers = cells.numbers.copy()
         limit_rows, substitutes = _substitute_limits(cells)
@@ -488,7 +493,7 @@ def _parse_column(column: Column, table: Table) -> _ParsedColumn:
     numbers[is_missing] = np.nan
     is_word = np.isnan(numbers) & ~is_missing
     is_wrong = cells.select(np.flatnonzero(is_word)).map(lambda cell: cell.lower() not in NO_NUMBER, bool)
-    return _ParsedColumn(numbers, np.flatnonzero(is_word)[is_wrong].tolist())
+    return ParsedColumn(numbers, np.flatnonzero(is_word)[is_wrong].tolist())
 
 
 def _build_unclear_dates(table: Table, name: str, cell: str) -> DataError:

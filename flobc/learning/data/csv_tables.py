@@ -127,9 +127,9 @@ def read_table(path: Path) -> Table:
     Raises:
         DataError: The file is unreadable or empty, two columns have one name, or a line has missing cells.
     """
-    text = _read_text(path)
+    text = read_text(path)
     header = name_columns(path, text.header)
-    columns, lines = _read_cells(path, text, header)
+    columns, lines = read_cells(path, text, header)
     return build_file_table(path, dict(zip(header, columns, strict=True)), lines, text.delimiter, text.notes)
 
 
@@ -184,7 +184,7 @@ def build_file_table(
     form = NumberForm(delimiter, shown)
 
     cells = {name: Cells([FileCells(texts.slice(0, num_rows), form)]) for name, texts in columns.items()}
-    files = Cells.from_texts([path.name]).select(np.zeros(num_rows, np.int64))
+    files = Cells.repeat(path.name, num_rows)
     return Table(path.name, cells, files, lines[:num_rows], notes)
 
 
@@ -204,7 +204,7 @@ def write_table(table: Table, path: Path) -> None:
         writer.writerows([list(table.columns), *zip(*table.columns.values(), strict=True)])
 
 
-class _Text(NamedTuple):
+class Text(NamedTuple):
     """A file in UTF-8, from its ``header`` on. ``num_skipped`` lines were above that."""
 
     content: bytes
@@ -214,12 +214,13 @@ class _Text(NamedTuple):
     notes: list[str]
 
 
-def _read_text(path: Path) -> _Text:
-    if not path.is_file():
+def read_text(path: Path, content: bytes | None = None) -> Text:
+    """Return the text of a file, or of its ``content`` if that has been read already."""
+    if content is None and not path.is_file():
         raise DataError(f"There is no file {path}; check the path.")
 
     try:
-        content, encoding = convert_to_utf8(path, path.read_bytes())
+        content, encoding = convert_to_utf8(path, path.read_bytes() if content is None else content)
         end = content.find(b"\n", _HEAD_BYTES)
         head = io.StringIO(content[: end if end > 0 else None].decode(), newline=None).read()
         delimiter = _sniff_delimiter(head)
@@ -241,7 +242,7 @@ def _read_text(path: Path) -> _Text:
     if num_skipped:
         notes.append(f"the columns of {path.name} are named in line {num_skipped + 1}")
         content = re.split(rb"\r\n?|\n", content, maxsplit=num_skipped)[-1]
-    return _Text(content, delimiter, rows[index][0], num_skipped, notes)
+    return Text(content, delimiter, rows[index][0], num_skipped, notes)
 
 
 def _sniff_delimiter(head: str) -> str:
@@ -255,7 +256,7 @@ def _sniff_delimiter(head: str) -> str:
         return max(_DELIMITERS, key=lines[0].count)
 
 
-def _read_cells(path: Path, text: _Text, header: Sequence[str]) -> tuple[list[Any], Indices]:
+def read_cells(path: Path, text: Text, header: Sequence[str]) -> tuple[list[Any], Indices]:
     """Return the cells below the header as one Arrow array of strings per column, and the line of each row.
 
     Empty lines are skipped.
@@ -304,7 +305,7 @@ def _read_cells(path: Path, text: _Text, header: Sequence[str]) -> tuple[list[An
     return table.slice(1).columns, lines[1:]  # without the header
 
 
-def _require_no_ragged(path: Path, text: _Text, ragged_rows: Mapping[bytes, int]) -> None:
+def _require_no_ragged(path: Path, text: Text, ragged_rows: Mapping[bytes, int]) -> None:
     """Check that only blank lines have another number of cells than the header. ``ragged_rows`` has these numbers."""
     sizes = {row.splitlines()[0]: size for row, size in ragged_rows.items() if row.strip()}
     if sizes:
@@ -403,7 +404,7 @@ def read_csv(path: Path, label: str = "label") -> Examples:
         DataError: The file is unreadable, lacks the label, has a column of row numbers, or has a cell that is not a
             finite number.
     """
-    text = _read_text(path)
+    text = read_text(path)
     header = text.header
     if label not in header:
         raise DataError(
@@ -412,7 +413,7 @@ def read_csv(path: Path, label: str = "label") -> Examples:
         )
     require_names(path, header)
 
-    cells, lines = _read_cells(path, text, header)
+    cells, lines = read_cells(path, text, header)
     table = np.column_stack(
         [_parse_numbers(path, name, column, lines) for name, column in zip(header, cells, strict=True)]
     )

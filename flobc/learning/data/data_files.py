@@ -117,7 +117,16 @@ def read_tables(path: Path, schema: TableEncoding | None = None, named: Iterable
     Raises:
         DataError: There is no table, one is damaged, or their columns differ.
     """
-    files = [path] if is_arrow(path) else list_files(path)
+    return read_files(path.name, list_tables(path), schema, named)
+
+
+def list_tables(path: Path) -> list[Path]:
+    """Return the tables that a path means, for a model of tables.
+
+    Raises:
+        DataError: There is none.
+    """
+    files = [path] if is_arrow(path) and path.exists() else list_files(path)
     if not files:
         raise DataError(f"{path} holds no table, but the model was trained on one; check both paths.")
-    return read_files(path.name, files, schema, named)
+    return files

@@ -16,6 +16,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError
+from flobc.learning.data.cells import import_arrow
 from flobc.learning.data.csv_tables import Table, join_tables, read_table
 from flobc.learning.data.image_folder import PARTS, ImageFile
 from flobc.learning.data.summary_rows import drop_summaries
@@ -23,6 +24,10 @@ from flobc.learning.data.workbooks import WORKBOOKS, read_workbook
 
 _STATE = "state.json"
 _PARTS = "dataset_dict.json"
+_CELL_BYTES = 16
+"""The size of a typical cell as text."""
+_BUFFER_BYTES = 2**16
+"""Without a buffer, pyarrow reads a whole group of rows, which may be the whole file."""
 
 
 @dataclass(frozen=True)
@@ -63,6 +68,23 @@ def read_arrow(path: Path) -> list[ArrowTable]:
         if path.is_file():
             return [_convert(arrow, "train", arrow.parquet.read_table(path))]
         return [_convert(arrow, part, _read_folder(arrow, folder)) for part, folder in _list_parts(path).items()]
+
+
+def iterate_arrow(path: Path, block_bytes: int) -> Iterator[dict[str, Any]]:
+    """Yield a data set's rows in blocks of about this size, each as the result of :func:`flatten_columns`.
+
+    Raises:
+        DataError: The data set is damaged.
+    """
+    with _reading(path) as arrow:
+        if path.is_file():
+            file = arrow.parquet.ParquetFile(path, buffer_size=_BUFFER_BYTES, pre_buffer=False)
+            batches = file.iter_batches(1 + block_bytes // (_CELL_BYTES * len(file.schema)))
+        else:
+            tables = (_read_folder(arrow, folder) for folder in _list_parts(path).values())  # mapped, not read
+            sizes = ((table, 1 + block_bytes // (_CELL_BYTES * table.num_columns)) for table in tables)
+            batches = (batch for table, size in sizes for batch in table.to_batches(size))
+        yield from (flatten_columns(arrow.table(batch)) for batch in batches if batch.num_rows)
 
 
 def has_pictures(path: Path) -> bool:
@@ -122,23 +144,31 @@ def _read_folder(arrow: Any, folder: Path) -> Any:
 
 
 def _convert(arrow: Any, part: str, table: Any) -> ArrowTable:
-    """Convert an Arrow table to Python values: images to bytes, class numbers to names, and structures to columns."""
-    columns = {}
+    """Convert an Arrow table to Python values, and its images to bytes."""
+    images = _find_pictures(arrow, table.schema)
+    columns = {name: column.to_pylist() for name, column in flatten_columns(table).items()}
+    for name in images:
+        columns[name] = [None if value is None else (value["bytes"] or b"") for value in columns[name]]
+    return ArrowTable(part, columns, images)
+
+
+def flatten_columns(table: Any) -> dict[str, Any]:
+    """Return an Arrow table's columns by name, with names for class numbers, and with structures as several columns."""
+    arrow = import_arrow()
     features = _read_features(table.schema)
     images = _find_pictures(arrow, table.schema)
 
+    columns = {}
     for name in table.column_names:
         column = table.column(name)
         if name in images:
-            values = column.to_pylist()
-            columns[name] = [None if value is None else (value["bytes"] or b"") for value in values]
+            columns[name] = column
         elif features[name].get("_type") == "ClassLabel":
-            names = features[name]["names"]
-            values = column.to_pylist()
-            columns[name] = [None if value is None or value < 0 else names[value] for value in values]
+            numbers = arrow.compute.if_else(arrow.compute.less(column, 0), None, column)
+            columns[name] = arrow.chunked_array([features[name]["names"]]).take(numbers)
         else:
-            columns.update((key, values.to_pylist()) for key, values in _flatten(arrow, name, column))
-    return ArrowTable(part, columns, images)
+            columns.update(_flatten(arrow, name, column))
+    return columns
 
 
 def _flatten(arrow: Any, name: str, column: Any) -> Iterator[tuple[str, Any]]:
@@ -186,7 +216,7 @@ def build_table(name: str, parts: Sequence[ArrowTable]) -> tuple[Table, npt.NDAr
     """Return all parts as one table, and the part of each row: ``train``, ``validation`` or ``test``."""
     tables = []
     for part in parts:
-        columns = {column: [_show(value) for value in values] for column, values in part.columns.items()}
+        columns = {column: [show_value(value) for value in values] for column, values in part.columns.items()}
         count = len(next(iter(columns.values()), ()))
         tables.append(Table(name, columns, [name] * count, list(range(1, count + 1))))
 
@@ -217,7 +247,7 @@ def list_arrow_pictures(parts: Sequence[ArrowTable], label: str) -> list[ImageFi
     return images
 
 
-def _show(value: Any) -> str:
+def show_value(value: Any) -> str:
     """Return a value as the text that it would be in a ``.csv`` file."""
     if value is None:
         return ""

@@ -44,7 +44,7 @@ def drop_summaries(table: Table) -> Table:
     is_example = np.ones(len(table), bool)
     is_example[_find_subtotals(table)] = False
     edges = [0, *range(len(table) - _LAST_ROWS, len(table))]
-    cells = {row: {name: column[row : row + 1][0] for name, column in table.columns.items()} for row in edges}
+    cells = {row: {name: column.texts[row].as_py().strip() for name, column in table.columns.items()} for row in edges}
     is_example[[row for row in edges if _is_named(table, cells[row])]] = False
 
     names = [

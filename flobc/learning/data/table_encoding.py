@@ -157,17 +157,12 @@ class TableEncoding:
         Raises:
             DataError: A cell does not fit its column's kind.
         """
-        changes: dict[str, Counter[str]] = {}
-        for column in self.columns:
-            for change, count in count_changes(column, table).items():
-                if count:
-                    changes.setdefault(change, Counter())[column.name] = count
+        return describe_counted_changes(self.count_changes(table))
 
-        notes = []
-        for change, counts in changes.items():
-            shown = ", ".join(f"{count} in {name}" for name, count in counts.most_common(_SHOWN))
-            notes.append(f"{change}: {shown}{f', ... ({counts.total()} in all)' if len(counts) > _SHOWN else ''}")
-        return notes
+    def count_changes(self, table: Table) -> Counter[tuple[str, str]]:
+        """Return the numbers of :meth:`describe_changes`, by the change and the column's name."""
+        counts = ((column.name, count_changes(column, table)) for column in self.columns)
+        return +Counter({(change, name): count for name, changes in counts for change, count in changes.items()})
 
     def encode_labels(self, table: Table) -> npt.NDArray[Any]:
         """Return class numbers as int64, or standardised targets as float32, of shape (N,).
@@ -203,6 +198,19 @@ class TableEncoding:
         if self.split_by:
             data["split_by"] = self.split_by
         return data
+
+
+def describe_counted_changes(counted: Mapping[tuple[str, str], int]) -> list[str]:
+    """Return a note for each change in a result of :meth:`TableEncoding.count_changes`, or in a sum of them."""
+    changes: dict[str, Counter[str]] = {}
+    for (change, name), count in counted.items():
+        changes.setdefault(change, Counter())[name] = count
+
+    notes = []
+    for change, counts in changes.items():
+        shown = ", ".join(f"{count} in {name}" for name, count in counts.most_common(_SHOWN))
+        notes.append(f"{change}: {shown}{f', ... ({counts.total()} in all)' if len(counts) > _SHOWN else ''}")
+    return notes
 
 
 def _encode_targets(label: Label, table: Table) -> npt.NDArray[np.float32]:

@@ -39,8 +39,19 @@ def read_files(
     Raises:
         DataError: A file is damaged, or lacks a column that the others have and that is needed.
     """
+    return unite_tables(name, map(read_any_table, files), schema, named, dropped)
+
+
+def unite_tables(
+    name: str,
+    file_tables: Iterable[Table],
+    schema: TableEncoding | None = None,
+    named: Iterable[str] = (),
+    dropped: Sequence[str] = (),
+) -> Table:
+    """Like :func:`read_files`, for the table of each file."""
     needed = list(filter(None, named))
-    tables = [apply_schema(read_any_table(file), schema, [*needed, *dropped]) for file in files]
+    tables = [apply_schema(table, schema, [*needed, *dropped]) for table in file_tables]
     if schema is not None:
         needed += [schema.label.name, *schema.inputs, schema.group_by, schema.split_by]
         needed += [schema.time.name] if schema.time else []
@@ -81,7 +92,7 @@ def apply_schema(table: Table, schema: TableEncoding | None, named: Iterable[str
     return replace(table, columns=cells)
 
 
-def _fold(name: str) -> str:
+def fold_name(name: str) -> str:
     """Return one spelling for ``Blood Pressure`` and ``blood_pressure``."""
     return re.sub(r"[\s_]+", " ", unicodedata.normalize("NFKC", name).casefold()).strip()
 
@@ -90,18 +101,18 @@ def choose_spellings(names: Iterable[str], preferred: Sequence[str] = ()) -> dic
     """Return the common spelling of each name: a preferred one, the most frequent one, or the one in small letters."""
     counts = Counter(names)
     ascending = sorted(counts, key=lambda name: (name in preferred, counts[name], name))
-    chosen = {_fold(name): name for name in ascending}
-    return {name: chosen[_fold(name)] for name in counts}
+    chosen = {fold_name(name): name for name in ascending}
+    return {name: chosen[fold_name(name)] for name in counts}
 
 
 def _rename(table: Table, spellings: Mapping[str, Sequence[str]]) -> Table:
     """Give each name that the table lacks to the column that has one of its ``spellings``, in any letter case."""
     new_names: dict[str, str] = {}
-    unclaimed = {column: _fold(column) for column in table.columns if column not in spellings}
+    unclaimed = {column: fold_name(column) for column in table.columns if column not in spellings}
     for name in spellings:
         if name in table.columns:
             continue
-        folded = set(map(_fold, spellings[name]))
+        folded = set(map(fold_name, spellings[name]))
         matches = [column for column, plain in unclaimed.items() if plain in folded and column not in new_names]
         if len(matches) > 1:
             raise DataError(

@@ -194,6 +194,11 @@ def format_encoding(encoding: Mapping[str, Any]) -> bytes:
     return json.dumps(encoding, sort_keys=True, ensure_ascii=False, separators=(",", ":")).encode()
 
 
+def has_text(encoding: Mapping[str, Any]) -> bool:
+    """Return whether this is the encoding of a table with a column for a pretrained model."""
+    return any(column["kind"] == "text" for column in encoding.get("columns", ()))
+
+
 def has_time(encoding: Mapping[str, Any]) -> bool:
     """Return whether a model for this encoding predicts survival."""
     return any(column["kind"] == "time" for column in encoding.get("columns", ()))

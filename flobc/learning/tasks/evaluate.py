@@ -159,5 +159,5 @@ def _score_pictures(
         logger.warning("%s", warning)
 
     labels = number_classes(data.name, np.array([image.label for image in images]), exported.encoding["classes"])
-    scored_examples = Examples(exported.score_pictures([Path(image.name) for image in images]).numpy(), labels)
+    scored_examples = Examples(exported.score_pictures(images).numpy(), labels)
     return scored_examples, np.array([image.site for image in images]) if site_column else None

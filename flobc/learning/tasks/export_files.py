@@ -50,7 +50,7 @@ def load_exported_tensors(path: Path, module: nn.Module) -> None:
     from torch.nn import Module  # noqa: PLC0415
 
     try:
-        tensors = load_file(path / "model.safetensors" if path.is_dir() else path)
+        tensors = load_file(_find_tensor_file(path))
     except Exception as error:  # as above
         raise _build_unreadable(path, error) from error
 
@@ -58,10 +58,33 @@ def load_exported_tensors(path: Path, module: nn.Module) -> None:
         # Torch's own method, because that of transformers' wrapper for timm renames the tensor with the encoding.
         Module.load_state_dict(module, tensors)
     except RuntimeError as error:
-        raise DataError(
-            f"{path} has other layers than this FLoBC version builds for its model; use the version that exported "
-            "it, or train it again."
-        ) from error
+        raise build_other_layers(path) from error
+
+
+def read_exported_arrays(path: Path) -> dict[str, Any]:
+    """Return the tensors of an export as NumPy arrays.
+
+    Raises:
+        DataError: The export cannot be read.
+    """
+    from safetensors.numpy import load_file  # noqa: PLC0415 - only needed here
+
+    try:
+        return load_file(_find_tensor_file(path))
+    except Exception as error:  # as above
+        raise _build_unreadable(path, error) from error
+
+
+def build_other_layers(path: Path) -> DataError:
+    """Return the error for an export whose tensors do not fit its model."""
+    return DataError(
+        f"{path} has other layers than this FLoBC version builds for its model; use the version that exported it, or "
+        "train it again."
+    )
+
+
+def _find_tensor_file(path: Path) -> Path:
+    return path / "model.safetensors" if path.is_dir() else path
 
 
 def _build_unreadable(path: Path, error: Exception) -> DataError:

@@ -12,13 +12,13 @@ import torch
 from torch import Tensor, nn
 
 from flobc.learning.data.image_folder import ImageFile
-from flobc.learning.data.task_uri import is_pretrained
+from flobc.learning.data.task_uri import has_text, is_pretrained
 from flobc.learning.frameworks.huggingface import find_model_class
 from flobc.learning.frameworks.pytorch.huggingface_files import load_files
 from flobc.learning.frameworks.pytorch.objectives import find_scores
 from flobc.learning.task_api.task import Examples
 from flobc.learning.tasks.export_files import load_exported_tensors, read_exported_encoding
-from flobc.learning.tasks.own_data import build_module, has_text
+from flobc.learning.tasks.own_data import build_module
 from flobc.learning.tasks.pretrained import IMAGES, TEXTS, PretrainedModel, drop_padding
 
 logger = logging.getLogger(__name__)
@@ -83,7 +83,7 @@ class ExportedModel:
             logger.warning("%s", note)
         return self._score(batches)
 
-    def score_pictures(self, files: Sequence[Path]) -> Tensor:
+    def score_pictures(self, images: Sequence[ImageFile]) -> Tensor:
         """Return the outputs for image files, of shape (N, classes).
 
         Raises:
@@ -92,13 +92,12 @@ class ExportedModel:
         from flobc.learning.data.image_decoding import describe_changes, measure  # noqa: PLC0415 - tables do not need Pillow
         from flobc.learning.data.pretrained_images import open_images  # noqa: PLC0415
 
-        for note in describe_changes([measure(file, str(file)) for file in files], self.encoding["shape"]):
+        for note in describe_changes([measure(image.source, image.name) for image in images], self.encoding["shape"]):
             logger.warning("%s", note)
 
-        images = [ImageFile(file, str(file), "") for file in files]
         encode = self._encode_picture if self._pretrained is None else self._pretrained.encode_picture
         return self._score(
-            np.asarray(open_images(images[rows], encode)) for rows in _split(len(files), _LARGE_INPUTS_PER_BATCH)
+            np.asarray(open_images(images[rows], encode)) for rows in _split(len(images), _LARGE_INPUTS_PER_BATCH)
         )
 
     def _encode_picture(self, picture: Any) -> npt.NDArray[np.float32]:

@@ -37,6 +37,7 @@ from flobc.learning.data.task_uri import (
     TUNINGS,
     TaskUri,
     format_encoding,
+    has_text,
     has_time,
     is_pretrained,
     list_classes,
@@ -67,13 +68,7 @@ from flobc.learning.tasks.default_training import (
 )
 from flobc.learning.tasks.export_files import load_exported_tensors, read_exported_encoding
 from flobc.learning.tasks.models import build_image_cnn, build_mlp, build_resnet18, build_softmax
-from flobc.learning.tasks.pretrained import (
-    IMAGES,
-    TEXTS,
-    PretrainedModel,
-    arrange_batches,
-    choose_settings,
-)
+from flobc.learning.tasks.pretrained import IMAGES, TEXTS, PretrainedModel, arrange_batches, choose_settings
 from flobc.learning.tasks.rare_classes import (
     build_ranking_metrics,
     build_weighted_objective,
@@ -466,11 +461,6 @@ def choose_metrics(encoding: Mapping[str, Any], labels: Array) -> tuple[Metrics,
         metrics |= build_ranking_metrics(rare_class)
         notes.append(f"average_precision is that of {classes[rare_class]!r}; guessing gives {1 - share:.4f}")
     return metrics, notes
-
-
-def has_text(encoding: Mapping[str, Any]) -> bool:
-    """Return whether this is the encoding of a table with a column for a pretrained model."""
-    return any(column["kind"] == "text" for column in encoding.get("columns", ()))
 
 
 def build_module(encoding: Mapping[str, Any], pretrained: PretrainedModel | None = None) -> nn.Module:

@@ -1,0 +1,104 @@
+"""Encode one row at a time, as a server must. A table spends a tenth of a millisecond on each column, however short.
+
+Only an ordinary number or date is encoded here. Any other cell is encoded as a table, and the result is kept.
+"""
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from functools import lru_cache
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.learning.data.column_encoding import HOURS, MAX_DEVIATIONS, Column, encode, encode_numbers, parse_hours
+from flobc.learning.data.date_forms import UnclearDates, read_dates
+from flobc.learning.data.number_forms import parse_number, parse_numbers
+from flobc.learning.data.schema_checks import compare_with_schema
+from flobc.learning.data.table_encoding import TableEncoding
+from flobc.learning.data.table_files import apply_schema
+from flobc.learning.data.typed_tables import MEMORY, build_typed_table, is_column, spell_value
+
+_KEPT_CELLS = 2**14
+
+
+class RowEncoder:
+    """Gives a row the numbers that ``TableEncoding.encode`` gives it.
+
+    Args:
+        encoding: The encoding of a model that reads no text.
+        warn: Called if a cell is unknown, missing or cut. It is not called again while that cell's result is kept.
+    """
+
+    def __init__(self, encoding: TableEncoding, warn: Callable[[str], None]) -> None:
+        self._encoding = encoding
+        self._warn = warn
+        self._columns = [column for column in encoding.columns if column.width]
+        self._missing_codes = [set(list_missing_numbers(column)) for column in self._columns]
+        self._encode_cell = lru_cache(_KEPT_CELLS, typed=True)(self._encode_as_table)
+
+    def accepts(self, row: object) -> bool:
+        """Return whether this is one row that has all columns under their exact names."""
+        return isinstance(row, Mapping) and all(
+            column.name in row and not is_column(row[column.name]) for column in self._columns
+        )
+
+    def encode(self, row: Mapping[str, Any]) -> npt.NDArray[np.float32]:
+        """Return the model's inputs, of shape (1, width).
+
+        Raises:
+            DataError: A cell does not fit its column's kind.
+        """
+        inputs: list[float] = []
+        for index, column in enumerate(self._columns):
+            value = row[column.name]
+            number = _read_quantity(column, value)
+            deviations = (number - column.mean) / column.scale
+            if not abs(deviations) <= MAX_DEVIATIONS or number in self._missing_codes[index]:
+                inputs += self._encode_cell(index, None if _is_nan(value) else value)
+            elif column.kind == "date":
+                inputs += encode_numbers(column, np.array([number]))[0].tolist()
+            else:
+                inputs += (deviations, 0.0)[: column.width]  # the second input marks a missing value
+        return np.array([inputs], np.float32)
+
+    def _encode_as_table(self, index: int, value: Any) -> list[float]:
+        column = self._columns[index]
+        encoding = replace(self._encoding, columns=(column,))
+        table = apply_schema(build_typed_table(MEMORY, {column.name: [value]}, encoding), encoding)
+        inputs: list[float] = encode(column, table)[0].tolist()
+
+        for warning in compare_with_schema(table, encoding, "the training data") or encoding.describe_changes(table):
+            self._warn(warning)
+        return inputs
+
+
+def list_missing_numbers(column: Column) -> list[float]:
+    """Return the numbers, hours or days that a column's missing codes would be, in ascending order."""
+    numbers = [_read_quantity(column, code) for code in column.missing]
+    if column.kind == "number":
+        numbers += parse_numbers(column.missing, ",").tolist()  # a code has the form of the file that it is from
+    return sorted({number for number in numbers if not np.isnan(number)})
+
+
+def _read_quantity(column: Column, value: Any) -> float:
+    """Return the number, the hours or the days in a cell, or NaN if it takes a table to read it."""
+    if column.kind == "category":
+        return np.nan
+    if column.kind == "number" and not column.format and isinstance(value, float | int | np.floating | np.integer):
+        return float(value)
+
+    text = value.strip() if isinstance(value, str) else spell_value(column, value)
+    if column.kind == "date":
+        with suppress(UnclearDates):
+            return float(read_dates([text], column.format)[0])
+        return np.nan
+    if column.format == HOURS:
+        return float(parse_hours([text])[0])
+    return parse_number(text, ",." if column.decimal == "," else ".")
+
+
+def _is_nan(value: Any) -> bool:
+    """NaN equals nothing, so a cache would never find it."""
+    return isinstance(value, float | np.floating) and bool(np.isnan(value))
