@@ -3,9 +3,10 @@
 Only an ordinary number or date is encoded here. Any other cell is encoded as a table, and the result is kept.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from decimal import Decimal
 from functools import lru_cache
 from typing import Any
 
@@ -18,9 +19,10 @@ from flobc.learning.data.number_forms import parse_number, parse_numbers
 from flobc.learning.data.schema_checks import compare_with_schema
 from flobc.learning.data.table_encoding import TableEncoding
 from flobc.learning.data.table_files import apply_schema
-from flobc.learning.data.typed_tables import MEMORY, build_typed_table, is_column, spell_value
+from flobc.learning.data.typed_tables import MEMORY, build_typed_table, is_column, is_nan, spell_value
 
 _KEPT_CELLS = 2**14
+_NUMBERS = (float, int, np.floating, np.integer, Decimal)
 
 
 class RowEncoder:
@@ -29,44 +31,50 @@ class RowEncoder:
     Args:
         encoding: The encoding of a model that reads no text.
         warn: Called if a cell is unknown, missing or cut. It is not called again while that cell's result is kept.
+
+    Attributes:
+        names: The columns that a row needs, under exactly these names.
     """
 
     def __init__(self, encoding: TableEncoding, warn: Callable[[str], None]) -> None:
         self._encoding = encoding
         self._warn = warn
         self._columns = [column for column in encoding.columns if column.width]
+        self.names = {column.name for column in self._columns}
         self._missing_codes = [set(list_missing_numbers(column)) for column in self._columns]
         self._encode_cell = lru_cache(_KEPT_CELLS, typed=True)(self._encode_as_table)
 
-    def accepts(self, row: object) -> bool:
-        """Return whether this is one row that has all columns under their exact names."""
-        return isinstance(row, Mapping) and all(
-            column.name in row and not is_column(row[column.name]) for column in self._columns
-        )
-
-    def encode(self, row: Mapping[str, Any]) -> npt.NDArray[np.float32]:
-        """Return the model's inputs, of shape (1, width).
+    def encode(self, columns: Mapping[str, Any]) -> npt.NDArray[np.float32]:
+        """Return the model's inputs, of shape (N, width), for a result of ``list_columns`` that has all ``names``.
 
         Raises:
             DataError: A cell does not fit its column's kind.
         """
+        cells = (columns[column.name] for column in self._columns)
+        lists = [each.to_pylist() if hasattr(each, "to_pylist") else each for each in cells]
+        return np.array(
+            [self._encode_row(row, line) for line, row in enumerate(zip(*lists, strict=True), 1)], np.float32
+        )
+
+    def _encode_row(self, values: Sequence[Any], line: int) -> list[float]:
         inputs: list[float] = []
-        for index, column in enumerate(self._columns):
-            value = row[column.name]
+        for index, (column, value) in enumerate(zip(self._columns, values, strict=True)):
             number = _read_quantity(column, value)
             deviations = (number - column.mean) / column.scale
             if not abs(deviations) <= MAX_DEVIATIONS or number in self._missing_codes[index]:
-                inputs += self._encode_cell(index, None if _is_nan(value) else value)
+                # A cache would never find NaN, and cannot hold a list.
+                cell = None if is_nan(value) else str(value) if is_column(value) else value
+                inputs += self._encode_cell(index, cell, line)
             elif column.kind == "date":
                 inputs += encode_numbers(column, np.array([number]))[0].tolist()
             else:
                 inputs += (deviations, 0.0)[: column.width]  # the second input marks a missing value
-        return np.array([inputs], np.float32)
+        return inputs
 
-    def _encode_as_table(self, index: int, value: Any) -> list[float]:
+    def _encode_as_table(self, index: int, value: Any, line: int) -> list[float]:
         column = self._columns[index]
         encoding = replace(self._encoding, columns=(column,))
-        table = apply_schema(build_typed_table(MEMORY, {column.name: [value]}, encoding), encoding)
+        table = apply_schema(build_typed_table(MEMORY, {column.name: [value]}, encoding, line), encoding)
         inputs: list[float] = encode(column, table)[0].tolist()
 
         for warning in compare_with_schema(table, encoding, "the training data") or encoding.describe_changes(table):
@@ -86,7 +94,7 @@ def _read_quantity(column: Column, value: Any) -> float:
     """Return the number, the hours or the days in a cell, or NaN if it takes a table to read it."""
     if column.kind == "category":
         return np.nan
-    if column.kind == "number" and not column.format and isinstance(value, float | int | np.floating | np.integer):
+    if column.kind == "number" and not column.format and isinstance(value, _NUMBERS):
         return float(value)
 
     text = value.strip() if isinstance(value, str) else spell_value(column, value)
@@ -97,8 +105,3 @@ def _read_quantity(column: Column, value: Any) -> float:
     if column.format == HOURS:
         return float(parse_hours([text])[0])
     return parse_number(text, ",." if column.decimal == "," else ".")
-
-
-def _is_nan(value: Any) -> bool:
-    """NaN equals nothing, so a cache would never find it."""
-    return isinstance(value, float | np.floating) and bool(np.isnan(value))

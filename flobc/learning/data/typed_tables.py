@@ -5,7 +5,7 @@ number in a category gets the schema's spelling back.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from functools import partial
+from decimal import Decimal
 from typing import Any
 
 import numpy as np
@@ -59,7 +59,7 @@ def list_columns(rows: Any) -> Mapping[str, Any]:
 
 def is_column(value: object) -> bool:
     """Return whether a value holds the cells of several rows."""
-    return hasattr(value, "__len__") and not isinstance(value, str | bytes)
+    return not isinstance(value, (str, bytes)) and hasattr(value, "__len__")
 
 
 def _require_different(names: Sequence[str]) -> None:
@@ -89,25 +89,38 @@ def _build_cells(values: Any, column: Column | None) -> Cells:
     if isinstance(values, arrow.Array):
         values = arrow.chunked_array([values])
 
-    show = partial(spell_value, column)
-    if not isinstance(values, arrow.ChunkedArray):
-        values = list(values)
-        has_fractions = any(isinstance(value, float | np.floating) and value % 1 > 0 for value in values)
-        return Cells.from_texts(list(map(show, values)), _POINT if has_fractions else NumberForm())
+    if isinstance(values, arrow.ChunkedArray):
+        texts = arrow.chunked_array([_spell_array(column, chunk).fill_null("") for chunk in values.chunks], "string")
+        is_fraction = arrow.types.is_floating(values.type) or arrow.types.is_decimal(values.type)
+        return Cells([FileCells(texts, _POINT if is_fraction else NumberForm())])
 
-    if arrow.types.is_dictionary(values.type):
-        values = values.cast(values.type.value_type)
+    values = list(values)
+    has_fractions = any(isinstance(value, float | np.floating | Decimal) for value in values if not is_nan(value))
+    return Cells.from_texts([spell_value(column, value) for value in values], _POINT if has_fractions else NumberForm())
+
+
+def _spell_array(column: Column | None, values: Any) -> Any:
+    """Like :func:`spell_value`, for an Arrow array. Python sees only distinct values, and no quantities or texts."""
+    arrow = import_arrow()
+    types = arrow.types
     kind = values.type
-    is_number = arrow.types.is_integer(kind) or arrow.types.is_floating(kind) or arrow.types.is_decimal(kind)
-    if "string" in str(kind).partition("<")[0] or (is_number and (column is None or column.kind != "category")):
-        texts = values.cast(arrow.string())
-    elif arrow.types.is_nested(kind) or arrow.types.is_null(kind) or isinstance(kind, arrow.BaseExtensionType):
-        texts = arrow.chunked_array([list(map(show, values.to_pylist()))], arrow.string())
-    else:
-        distinct = values.unique()
-        places = arrow.compute.index_in(values, distinct)
-        texts = arrow.chunked_array([list(map(show, distinct.to_pylist()))], arrow.string()).take(places)
-    return Cells([FileCells(texts.fill_null(""), _POINT if is_number else NumberForm())])
+    if types.is_dictionary(kind):
+        return _spell_array(column, values.dictionary).take(values.indices)
+
+    is_text = types.is_string(kind) or types.is_large_string(kind) or types.is_string_view(kind)
+    is_number = types.is_integer(kind) or types.is_floating(kind) or types.is_decimal(kind)
+    if is_text or (is_number and (column is None or column.kind != "category")):
+        return values.cast(arrow.string())
+
+    has_few = types.is_primitive(kind) and not types.is_null(kind)
+    distinct = values.unique() if has_few else values
+    texts = arrow.array([spell_value(column, value) for value in distinct.to_pylist()], arrow.string())
+    return texts.take(arrow.compute.index_in(values, distinct)) if has_few else texts
+
+
+def is_nan(value: object) -> bool:
+    """Return whether a value is the missing number of pandas and NumPy."""
+    return isinstance(value, float | np.floating) and bool(np.isnan(value))
 
 
 def spell_value(column: Column | None, value: Any) -> str:

@@ -45,18 +45,15 @@ class TablePredictor:
 
     def predict_values(self, inputs: Any) -> Predictions:
         """Predict a data frame, an Arrow table, or dictionaries. A model of texts also takes the texts alone."""
-        rows = [inputs] if isinstance(inputs, str | Mapping) else inputs
-        encoder = self._row_encoder
-        if encoder and isinstance(rows, list) and 0 < len(rows) <= _FEW_ROWS and all(map(encoder.accepts, rows)):
-            return self._target.decode(self._score(np.concatenate([encoder.encode(row) for row in rows])))
-
-        if self._encoding.text is not None and _are_texts(rows):
-            inputs = {self._encoding.text: rows}
-        table = build_typed_table(MEMORY, list_columns(inputs), self._encoding)
-        if not len(table):
+        rows = [inputs] if isinstance(inputs, str) else inputs
+        columns = list_columns({self._encoding.text: rows} if self._encoding.text and _are_texts(rows) else inputs)
+        num_rows = len(next(iter(columns.values()), ()))
+        if not num_rows:
             return self._target.decode(np.empty((0, len(self._target.classes) or 1), np.float32))
+        if num_rows <= _FEW_ROWS and self._row_encoder is not None and self._row_encoder.names <= columns.keys():
+            return self._target.decode(self._score(self._row_encoder.encode(columns)))
 
-        table = apply_schema(table, self._encoding)
+        table = apply_schema(build_typed_table(MEMORY, columns, self._encoding), self._encoding)
         predictions = self._target.decode(self._score(self._encoding.encode(table)))
         _warn(*self._compare_with_training(table), *self._encoding.describe_changes(table))
         return predictions
