@@ -10,10 +10,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from flobc.adapters.filesystem.directory_locks import lock_directory
+from flobc.chain.genesis_file import require_chain_id
 from flobc.chain.locations import open_segments
 from flobc.chain.model_folder import is_model_folder, is_study_folder
 from flobc.chain.round_observers import Observer
-from flobc.chain.verification import VerifyReport, require_chain_id, require_complete, require_head
+from flobc.chain.verification import VerifyReport, require_complete, require_head
 from flobc.config.parameters import read_values, spell
 from flobc.config.run_settings import RunSettings
 from flobc.config.value_types import digest, expand_path

@@ -1,11 +1,12 @@
-"""Read a genesis from a file."""
+"""Read a genesis from a file, and check that it is usable and the expected one."""
 
 from collections.abc import Callable
 from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import read_regular
-from flobc.errors import DataError, RemoteProtocolError
-from flobc.protocol.genesis import Genesis, decode_genesis
+from flobc.errors import DataError, RemoteProtocolError, UsageError, VerificationError
+from flobc.old_formats.layouts import validate_stored_genesis
+from flobc.protocol.genesis import Genesis, decode_genesis, get_chain_id
 
 _MAX_BYTES = 1 << 28
 
@@ -37,3 +38,31 @@ def load_genesis_file(path: Path, release: str | None = None, decode: DecodeGene
         return decode(data, str(path), release)
     except RemoteProtocolError as error:
         raise DataError(sentence.format(path, error)) from error
+
+
+def require_usable(genesis: Genesis | None, name: str) -> Genesis:
+    """Return the genesis of the source ``name`` after checking it.
+
+    Raises:
+        DataError: The genesis is None or invalid.
+    """
+    if genesis is None:
+        raise DataError(f"The ledger at {name} has no genesis; use another ledger.")
+
+    try:
+        validate_stored_genesis(genesis)
+    except UsageError as error:
+        raise DataError(f"The genesis in {name} is damaged ({error}); restore it from a copy or an export.") from error
+    return genesis
+
+
+def require_chain_id(genesis: Genesis, expected: bytes | None) -> None:
+    """Check that this is the chain given as ``--chain-id``, if one was given.
+
+    Raises:
+        VerificationError: The genesis has another digest.
+    """
+    actual = get_chain_id(genesis)
+    if expected is not None and expected != actual:
+        sentence = f"this is chain {actual.hex()}, not the expected {expected.hex()}; get another copy."
+        raise VerificationError(0, "CHAIN-1", sentence)

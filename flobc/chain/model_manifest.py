@@ -4,7 +4,8 @@ import json
 from pathlib import Path
 from typing import Any
 
-from flobc.adapters.filesystem.stores import decode_model
+import numpy as np
+
 from flobc.chain.model_folder import FORMAT, MANIFEST, VECTOR
 from flobc.errors import DataError, ProtocolError
 from flobc.host.documents import read_document
@@ -68,7 +69,7 @@ def read_vector(folder: Path, genesis: Genesis, digest: str) -> Vector:
     """
     spec = genesis.model
     has_size = (folder / VECTOR).stat().st_size == 4 * spec.size  # float32
-    vector = decode_model((folder / VECTOR).read_bytes(), VECTOR) if has_size else None
+    vector = np.fromfile(folder / VECTOR, "<f4") if has_size else None
     if vector is None or compute_model_digest(vector, spec.chunk_size, genesis.version).hex() != digest:
         raise DataError(f"{VECTOR} is not the certified model")
     return vector

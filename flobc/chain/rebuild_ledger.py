@@ -16,12 +16,13 @@ from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.best_model import read_pruned_best
 from flobc.chain.block_checks import require_same
+from flobc.chain.genesis_file import require_usable
 from flobc.chain.local_system_directory import find_model, is_system_directory, load_best, load_plan
 from flobc.chain.model_history import build_entry
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.readers.remote_ledgers import open_kafka_log
 from flobc.chain.round_observers import Progress
-from flobc.chain.run_directory import load_genesis, require_usable
+from flobc.chain.run_directory import load_genesis
 from flobc.errors import DataError, RemoteProtocolError, UsageError, VerificationError
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.protocol.best_model import BestModel, choose_best, have_same_validators

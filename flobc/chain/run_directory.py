@@ -40,7 +40,7 @@ from flobc.chain.seeded_keys import KEY_SEED_FILE
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import DataError, RemoteProtocolError, UsageError
 from flobc.learning.task_api.train_settings import TrainSettings, list_train_settings
-from flobc.old_formats.layouts import decode_stored_genesis, validate_stored_genesis
+from flobc.old_formats.layouts import decode_stored_genesis
 from flobc.ports.stores import BlockStore, ModelStore, PayloadStore, RecordLog, SealStore
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
@@ -374,19 +374,3 @@ def open_file_stores(root: Path, genesis: Genesis) -> Iterator[Stores]:
         log.close()
         for folder in (*folders, *root.glob("residuals/*"), *root.glob("sketches/*")):
             remove_unfinished(folder)  # the stores keep deleted files for reuse while they are open
-
-
-def require_usable(genesis: Genesis | None, name: str) -> Genesis:
-    """Return the genesis of the source ``name`` after checking it.
-
-    Raises:
-        DataError: The genesis is None or invalid.
-    """
-    if genesis is None:
-        raise DataError(f"The ledger at {name} has no genesis; use another ledger.")
-
-    try:
-        validate_stored_genesis(genesis)
-    except UsageError as error:
-        raise DataError(f"The genesis in {name} is damaged ({error}); restore it from a copy or an export.") from error
-    return genesis

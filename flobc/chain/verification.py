@@ -39,7 +39,6 @@ from flobc.protocol.consensus.erasure import is_forgotten
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.consensus.unmasking import find_unmasking_defect
-from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.messages import Ready, Seal, Signed, read_record
 from flobc.protocol.roles.light_client import LightClient, require_body
 from flobc.protocol.versions import PROTOCOL_VERSION, is_current_protocol, name_source, require_rules
@@ -134,18 +133,6 @@ def verify_chain(reader: ChainReader, *, full: bool, progress: Progress | None =
     report = mark_forgotten(verification.run(), verification.gaps, verification.state)
     warnings = (*describe_beginning(reader), *report.warnings, *describe_skipped(report, verification.missing))
     return dataclasses.replace(report, warnings=warnings)
-
-
-def require_chain_id(genesis: Genesis, expected: bytes | None) -> None:
-    """Check that this is the chain given as ``--chain-id``, if one was given.
-
-    Raises:
-        VerificationError: The genesis has another digest.
-    """
-    actual = get_chain_id(genesis)
-    if expected is not None and expected != actual:
-        sentence = f"this is chain {actual.hex()}, not the expected {expected.hex()}; get another copy."
-        raise VerificationError(0, "CHAIN-1", sentence)
 
 
 def require_head(headers: Collection[bytes], expected: bytes | None) -> None:

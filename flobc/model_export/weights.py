@@ -11,12 +11,10 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from flobc.chain.genesis_file import load_genesis_file
+from flobc.chain.genesis_file import load_genesis_file, require_chain_id, require_usable
 from flobc.chain.inventory import list_files
 from flobc.chain.model_folder import FORMAT, GENESIS, MANIFEST, VECTOR, is_model_folder
 from flobc.chain.model_manifest import certify_headers, read_manifest, read_vector
-from flobc.chain.run_directory import require_usable
-from flobc.chain.verification import require_chain_id
 from flobc.errors import DataError, IncompleteError, UsageError, VerificationError, VersionError
 from flobc.host.documents import read_document
 from flobc.learning.data.task_uri import ENCODING, format_encoding

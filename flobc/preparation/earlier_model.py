@@ -14,12 +14,11 @@ from typing import Any
 import numpy as np
 
 from flobc.adapters.filesystem.text_files import load_json
-from flobc.chain.genesis_file import load_genesis_file
+from flobc.chain.genesis_file import load_genesis_file, require_usable
 from flobc.chain.locations import open_location
 from flobc.chain.model_folder import GENESIS, MODEL, TENSOR_SUFFIX, is_model_folder, is_study_folder
 from flobc.chain.model_manifest import certify_headers, read_manifest, read_vector
 from flobc.chain.readers import ChainReader
-from flobc.chain.run_directory import require_usable
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.task_uri import ENCODING
 from flobc.learning.task_api.model_spec import list_without_constants

@@ -19,17 +19,10 @@ from flobc.adapters.filesystem.stores import (
     get_block_path,
     read_block,
 )
-from flobc.chain.genesis_file import load_genesis_file
+from flobc.chain.genesis_file import load_genesis_file, require_usable
 from flobc.chain.inventory import list_files
 from flobc.chain.readers.base import STUDY, ChainReader
-from flobc.chain.run_directory import (
-    is_run_directory,
-    load_height,
-    load_settings,
-    load_stored_genesis,
-    load_tests,
-    require_usable,
-)
+from flobc.chain.run_directory import is_run_directory, load_height, load_settings, load_stored_genesis, load_tests
 from flobc.chain.seeded_keys import derive_identity, load_key_seed
 from flobc.errors import DataError
 from flobc.old_formats.layouts import decode_stored_genesis

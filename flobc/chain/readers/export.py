@@ -38,8 +38,8 @@ from flobc.adapters.filesystem.stores import (
     get_model_name,
     get_payload_name,
 )
+from flobc.chain.genesis_file import require_usable
 from flobc.chain.readers.base import STUDY, ChainReader
-from flobc.chain.run_directory import require_usable
 from flobc.errors import DataError, RemoteProtocolError
 from flobc.host.documents import MAX_DOCUMENT_BYTES, require_size
 from flobc.old_formats.layouts import decode_stored, decode_stored_genesis

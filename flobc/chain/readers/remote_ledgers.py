@@ -9,10 +9,11 @@ from pathlib import Path
 from flobc.adapters.grpc import Timeouts, TlsSettings
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic
+from flobc.chain.genesis_file import require_usable
 from flobc.chain.local_system_directory import find_model, find_payload, load_plan, load_validator_keys, open_secrets
 from flobc.chain.readers.base import ChainReader, SeenBlock
 from flobc.chain.readers.kafka_log_and_payloads import TopicPayloads, read_topic
-from flobc.chain.run_directory import load_stored_genesis, require_usable
+from flobc.chain.run_directory import load_stored_genesis
 from flobc.errors import DataError, OldVersionError, TransientError, UsageError
 from flobc.learning.task_api.task import Vector
 from flobc.ports.ledger_client import LedgerPeer, find_reconfiguration

@@ -20,6 +20,7 @@ from flobc.adapters.kafka.segment_reader import StoredTopic
 from flobc.adapters.redis.stored_keys import StoredKeys
 from flobc.adapters.redis.stores import RedisBlocks, RedisCheckpoints, RedisModelIndex, RedisStates, get_prefix
 from flobc.adapters.redis.stores import build_stores as build_redis_stores
+from flobc.chain.genesis_file import require_usable
 from flobc.chain.local_system_directory import (
     ARCHIVE,
     find_model,
@@ -35,7 +36,7 @@ from flobc.chain.readers.base import ChainReader, build_start_state
 from flobc.chain.readers.export import ExportReader
 from flobc.chain.readers.kafka_log_and_payloads import TopicPayloads, read_topic
 from flobc.chain.readers.remote_ledgers import SystemReader
-from flobc.chain.run_directory import load_genesis, load_stored_genesis, require_usable
+from flobc.chain.run_directory import load_genesis, load_stored_genesis
 from flobc.errors import DataError, RemoteProtocolError, TransientError
 from flobc.learning.task_api.task import Vector
 from flobc.old_formats.layouts import decode_stored

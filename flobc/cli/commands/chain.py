@@ -25,11 +25,12 @@ from flobc.chain.archive import BUCKET, ArchiveReport, archive_chain, open_objec
 from flobc.chain.archived_chain import join_archive
 from flobc.chain.block_checks import read_certified_block
 from flobc.chain.export import export_chain
+from flobc.chain.genesis_file import require_chain_id
 from flobc.chain.node_names import read_names
 from flobc.chain.offchain_metadata import find_last_height
 from flobc.chain.readers.decryption_keys import attach_decryption_keys
 from flobc.chain.summary import describe_block
-from flobc.chain.verification import describe_span, require_chain_id
+from flobc.chain.verification import describe_span
 from flobc.cli.chain_location import (
     ChainLocation,
     chain_argument,

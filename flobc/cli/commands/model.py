@@ -12,13 +12,13 @@ from flobc.analysis import delivered_model
 from flobc.analysis.site_table import read_block_measurements
 from flobc.chain.best_model import describe_best, find_only_best, list_better_tested
 from flobc.chain.certified_models import read_model
+from flobc.chain.genesis_file import require_chain_id
 from flobc.chain.model_folder import BLOCKS, MANIFEST, PAGE, is_exported_model
 from flobc.chain.named_code import require_named_task
 from flobc.chain.offchain_metadata import load_sites
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.decryption_keys import attach_decryption_keys
 from flobc.chain.run_directory import CODE, is_run_directory, load_settings, load_stored_genesis, load_tests
-from flobc.chain.verification import require_chain_id
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options, require_height
 from flobc.cli.click_extensions import bundle, command, flag, option
 from flobc.cli.output import Console, describe_rows, show_share

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from flobc.analysis.problem_notices import describe_site_table
 from flobc.analysis.site_table import SiteTotals
 from flobc.chain.annotations import SiteNodes
+from flobc.chain.genesis_file import require_chain_id
 from flobc.chain.locations import open_segments
 from flobc.chain.model_folder import is_model_folder, is_study_folder
 from flobc.chain.offchain_metadata import load_sites
@@ -21,14 +22,7 @@ from flobc.chain.readers.base import STUDY
 from flobc.chain.run_directory import SITE_NODES
 from flobc.chain.trainer_rounds import describe_trainer_rounds
 from flobc.chain.verdict import judge_error
-from flobc.chain.verification import (
-    VerifyReport,
-    count_blocks,
-    describe_old_rules,
-    require_chain_id,
-    require_complete,
-    require_head,
-)
+from flobc.chain.verification import VerifyReport, count_blocks, describe_old_rules, require_complete, require_head
 from flobc.chain.verify_segments import Segment
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options
 from flobc.cli.click_extensions import argument, bundle, command, flag, option

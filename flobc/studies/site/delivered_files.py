@@ -9,10 +9,11 @@ from flobc.analysis.delivered_model import choose_height
 from flobc.analysis.site_table import SiteTable, read_site_table
 from flobc.chain.block_checks import require_blocks
 from flobc.chain.early_end import has_ended_early
+from flobc.chain.genesis_file import require_chain_id
 from flobc.chain.inventory import Inventory
 from flobc.chain.model_folder import CHAIN, MODEL
 from flobc.chain.readers.export import ExportReader
-from flobc.chain.verification import build_chain_inventory, require_chain_id, verify_chain
+from flobc.chain.verification import build_chain_inventory, verify_chain
 from flobc.errors import DataError, IncompleteError
 from flobc.model_export.proof import verify_model
 from flobc.protocol.blocks import compute_header_digest
