@@ -12,20 +12,22 @@ validator's word, so a liar can hide.
 import math
 import statistics
 from collections import defaultdict, deque
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal
 
 from flobc.analysis.lost_weight import LostWeight, SiteShareHistory, UpdateShare, read_update_shares
 from flobc.analysis.recent_rounds import WINDOW, is_repeated
+from flobc.analysis.stalled_round import join_names
 from flobc.chain.annotations import SiteNodes
 from flobc.protocol.blocks import EMPTY_BODY, Block
-from flobc.protocol.chain_metric import NO_METRIC
-from flobc.protocol.genesis import SCORE_ONE
+from flobc.protocol.chain_metric import NO_METRIC, ROC_AUC
+from flobc.protocol.genesis import SCORE_ONE, Genesis
 from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, compute_progress, read_loss
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.light_client import require_certified
 from flobc.protocol.trust import get_agreed_sizes
+from flobc.protocol.versions import is_current_protocol
 
 if TYPE_CHECKING:
     from flobc.analysis.site_tests import SiteTests
@@ -104,6 +106,19 @@ def read_block_measurements(block: Block) -> BlockMeasurements:
         losses=losses,
         metrics=metrics,
     )
+
+
+def describe_unmeasured(genesis: Genesis, block: Block, get_name: Callable[[bytes], str]) -> str:
+    """Return a clause that names the validators that state no metric in a block, or else an empty text."""
+    measured = read_block_measurements(block)
+    keys = measured.losses.keys() - measured.metrics.keys()
+    # A block without a step has no metrics, and neither has one of an earlier protocol.
+    if not (keys and genesis.metric and measured.shares and is_current_protocol(genesis.version)):
+        return ""
+
+    cause = "lacks a class" if genesis.metric == ROC_AUC else "does not define it"
+    names = join_names(get_name(bytes.fromhex(key)) for key in keys)
+    return f"the median {genesis.metric_name} leaves out {names}, whose data {cause}"
 
 
 @dataclass(frozen=True)

@@ -84,6 +84,12 @@ class Annotations:
         """Return a node's name, or else the beginning of its key."""
         return self.names.get(key) or short_id(key)
 
+    def name_validator(self, key: bytes) -> str:
+        """Return a validator's name, and in brackets its site's, if that differs."""
+        name = self.get_name(key)
+        site = next((site.name for site in self.sites if site.validator == key), name)
+        return name if site == name else f"{name} ({site})"
+
     def find_behaviour(self, key: bytes) -> str | None:
         """Return what a trainer does on purpose, such as an attack or a slowdown, or None."""
         if key in self.names:

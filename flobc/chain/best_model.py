@@ -9,7 +9,7 @@ from flobc.chain.validator_changes import name_validators
 from flobc.errors import DataError, UsageError
 from flobc.protocol.best_model import BestModel, choose_best, get_monitored, have_same_validators
 from flobc.protocol.blocks import CertifiedHeader, compute_header_digest
-from flobc.protocol.chain_metric import ChainMetric
+from flobc.protocol.chain_metric import ROC_AUC, ChainMetric
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.text.formatting import show_count
@@ -124,9 +124,14 @@ def describe_best(best: BestModel, metric: str, newest: int) -> str:
 
 def describe_patience(monitor: str, patience: int) -> str:
     """Return why ``--patience`` has ended a training, as a clause."""
-    return f"the validators' {monitor} has not improved for {show_count(patience, 'round')}"
+    return f"the validators' {_name_median(monitor)} has not improved for {show_count(patience, 'round')}"
 
 
 def _describe_value(best: BestModel, metric: str) -> str:
     value = getattr(best.child.header, "loss" if metric == "loss" else "metric") / SCORE_ONE
-    return f"height {best.height}, validators' {metric} {value:.4f}"
+    return f"height {best.height}, validators' {_name_median(metric)} {value:.4f}"
+
+
+def _name_median(metric: str) -> str:
+    """Return a metric's name for people, who could take an AUC for that of all validation data together."""
+    return f"median {metric}" if metric == ROC_AUC.name else metric

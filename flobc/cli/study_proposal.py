@@ -455,6 +455,13 @@ def _validate_task(task: str | None, own_data: OwnData) -> None:
         raise UsageError(f"There is no file or folder {own_data.data}; check the path.")
     if own_data.partition_by:
         raise UsageError("--partition-by has no effect, because each site has its own data; leave it out.")
+    if own_data.validation_share or own_data.test_share:
+        raise UsageError(
+            "Studies of one table hold out the same patients, or the difference of their results could reveal a few; "
+            "leave out --validation-share and --test-share."
+        )
+    if own_data.metric:
+        raise UsageError("A study's results page has the AUC of each site that may show one; leave out --metric.")
     if own_data.model and "/" in own_data.model and Path(own_data.model).expanduser().is_dir():
         raise UsageError("A proposal carries no pretrained model; name one of the hub, or load your own in a TASK.")
     if own_data.start_from and own_data.schema:

@@ -39,6 +39,7 @@ from flobc.explorer.svg_charts import HEIGHT, TALL_HEIGHT, Point, Series, build_
 from flobc.ports.pulse import STOPPED
 from flobc.ports.telemetry import SILENCE, Meter
 from flobc.protocol.blocks import Block
+from flobc.protocol.chain_metric import ROC_AUC
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.genesis import SCORE_ONE, get_chain_id, has_scores
 from flobc.protocol.joint_scoring import count_doubted
@@ -58,6 +59,7 @@ SHARE_COLUMNS = 50
 NUM_LATEST_ROWS = 8
 MAX_DRAWN = 400
 """A curve of test results has about this many points."""
+_MEDIAN = "validators' data, as their median"
 
 
 class Headline(NamedTuple):
@@ -105,7 +107,7 @@ class Explorer:
 
         genesis = reader.genesis
         name = genesis.metric_name
-        title = name[0].upper() + name[1:]
+        title = "AUC" if genesis.metric == ROC_AUC else name[0].upper() + name[1:]
         self.curves = {"metric": (title, name), "loss": ("Loss", "mean loss")}
         """The curves of training, with title and unit."""
 
@@ -400,7 +402,7 @@ class Explorer:
         row = self.queries.read_block(height + 1)
         if row is None or row["metric"] is None:
             return None
-        return Headline(self.curves["metric"][0], row["metric"] / SCORE_ONE, height, "validators' data")
+        return Headline(self.curves["metric"][0], row["metric"] / SCORE_ONE, height, _MEDIAN)
 
     def _describe_shares(self, trainers: Collection[bytes], noticed_trainers: Collection[bytes]) -> dict[str, Any]:
         """Return the template values for the grid of each trainer's share of the weight in each round.
@@ -448,8 +450,9 @@ class Explorer:
         """Return the metric of the newest measured model. Validators measure a model only in the round after it."""
         tests = list_curves(self.reader.read_tests())
         chain_title, chain_metric = self.curves["metric"]
-        # Prefer the first metric with results on the test set. Without any, use the chain's own metric.
-        name = next((name for name, points in tests.items() if points and name != "loss"), chain_metric)
+        # The chain's own metric comes first, unless the test set has results only for others.
+        tested = [name for name, points in tests.items() if points and name != "loss"]
+        name = chain_metric if chain_metric in tested or not tested else tested[0]
         title = chain_title if name == chain_metric else name
 
         candidates = [
@@ -457,7 +460,7 @@ class Explorer:
         ]
         for row in blocks:
             if name == chain_metric and row["metric"] is not None:
-                candidates.append(Headline(title, row["metric"] / SCORE_ONE, row["height"] - 1, "validators' data"))
+                candidates.append(Headline(title, row["metric"] / SCORE_ONE, row["height"] - 1, _MEDIAN))
         return max(candidates, key=lambda headline: headline.height, default=None)
 
     def _on_news(self) -> None:

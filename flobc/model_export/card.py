@@ -4,12 +4,20 @@ import json
 import math
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from flobc.analysis.absences import read_attendance, read_trainer_rounds
 from flobc.analysis.contribution_statement import build_card_section
 from flobc.analysis.problem_notices import list_site_warnings
-from flobc.analysis.site_table import SiteTable, describe_cells, list_cells, read_site_table
+from flobc.analysis.site_table import (
+    SiteTable,
+    describe_cells,
+    describe_unmeasured,
+    has_body,
+    list_cells,
+    read_site_table,
+)
 from flobc.chain.annotations import Annotations, SiteNodes, StudySummary
 from flobc.chain.first_model import starts_from_model
 from flobc.chain.privacy_spent import describe_uncounted, read_spending
@@ -24,6 +32,7 @@ from flobc.learning.data.task_uri import has_time
 from flobc.preparation.resolve import describe_params
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import PICO
+from flobc.protocol.roles.light_client import require_body
 from flobc.protocol.versions import is_current_protocol
 from flobc.study_proof.participation import list_study_facts
 from flobc.study_proof.stored_study import read_annotations
@@ -92,7 +101,7 @@ def build_card(
         sections.append(_describe_study_results(reader, annotations))
 
     sections += [
-        _describe_validation(reader, height, annotations),
+        _describe_validation(reader, height, replace(annotations, sites=tuple(all_sites))),
         _describe_rules(reader, manifest),
         _describe_privacy(reader),
         _describe_trainers(reader, height, annotations),
@@ -192,6 +201,8 @@ def _describe_validation(reader: ChainReader, height: int, annotations: Annotati
     try:
         child = reader.require_block(height + 1)
         reader.light_client.require_link(child.header, child.certificate, child.header.parent, height + 1)
+        if has_body(child):
+            require_body(child)
     except FlobcError:
         return f"The export could not read block {height + 1}, which has the validators' figures of this model."
 
@@ -199,10 +210,13 @@ def _describe_validation(reader: ChainReader, height: int, annotations: Annotati
     medians = ", ".join(f"{name} {_show(value)}" for name, value in metrics.items())
     validators = child.header.validators
     departed = describe_departed(reader.genesis, validators, annotations.get_name)
+    unmeasured = describe_unmeasured(
+        reader.genesis, child, lambda key: escape_markdown(annotations.name_validator(key))
+    )
     return (
         f"Block {height + 1} certifies these medians of this model on the data of "
         f"{name_validators(validators, annotations.get_name)}: {medians or 'none'}."
-        + (f" Note that {departed}." if departed else "")
+        + "".join(f" Note that {clause}." for clause in (departed, unmeasured) if clause)
     )
 
 

@@ -39,6 +39,7 @@ from flobc.node.seeds import derive_seed
 from flobc.preparation.resolve import TASK
 from flobc.preparation.site_names import select_sites
 from flobc.preparation.small_validators import fill_small_shards
+from flobc.protocol.chain_metric import ROC_AUC
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import is_trust_by_evidence
 
@@ -76,6 +77,10 @@ def list_data_notes(settings: ResolvedSettings, learners: Learners, genesis: Gen
     """
     shards = learners.shards
     notes = [*learners.test.workload.list_notes(), *(() if shards is None else _list_shard_notes(shards, genesis))]
+    if genesis.metric == ROC_AUC:
+        notes.append(
+            f"blocks certify the median of the validators' {ROC_AUC.name}, which is not that of all rows together"
+        )
     if genesis.params.scoring.mode == "joint":
         has_common = bool(genesis.common_examples)
         is_iid = shards is not None and settings.validator_partition in IID_SCHEMES

@@ -15,7 +15,7 @@ from flobc.config.process_names import name_by_number
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import NO_SIZES, NO_TRAINERS, SHARD_SIZES
 from flobc.errors import UsageError
-from flobc.learning.data.task_uri import ENCODING
+from flobc.learning.data.task_uri import ENCODING, PREFIX, parse_data_name
 from flobc.learning.data.task_uri import resolve as resolve_path
 from flobc.learning.learners.port import Workload
 from flobc.learning.learners.shards import Shards, get_groups
@@ -49,7 +49,7 @@ from flobc.preparation.member_names import NO_NAMES, GivenNames, name_members
 from flobc.preparation.presets import WARNINGS
 from flobc.preparation.resolve import CHUNK_SIZE, describe_params, fit_to_model
 from flobc.preparation.site_names import select_sites
-from flobc.protocol.chain_metric import validate_metric
+from flobc.protocol.chain_metric import ACCURACY, ROC_AUC, ChainMetric, validate_metric
 from flobc.protocol.consensus.trainer_sampling import count_sample
 from flobc.protocol.genesis import (
     Genesis,
@@ -267,6 +267,8 @@ def build_genesis(
     spec = dataclasses.replace(spec, chunk_size=settings.chunk_size)
     # A task that is a script must be asked for its metric while its process runs. The two later calls may stop it.
     metric = workload.get_chain_metric()
+    if settings.monitor == ACCURACY.name and has_default_auc(metric, workload):
+        metric = ACCURACY
     rehearse_export(workload, settings.task, spec, source)
     computed = pack_computed(workload.model_info())
     initial_model, earlier_head = _choose_first_model(settings, workload, spec)
@@ -293,6 +295,12 @@ def build_genesis(
 
     _warn_of_risks(genesis, workload, settings.preset)
     return genesis, initial_model
+
+
+def has_default_auc(metric: ChainMetric | None, workload: Workload) -> bool:
+    """Return whether the chain's metric is the AUC only because its table has two classes."""
+    kind, _, options = workload.name.partition(":")
+    return metric == ROC_AUC and kind == PREFIX and not parse_data_name(options).metric
 
 
 def _choose_first_model(settings: ResolvedSettings, workload: Workload, spec: ModelSpec) -> tuple[Vector, bytes | None]:

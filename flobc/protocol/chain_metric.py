@@ -29,6 +29,7 @@ class ChainMetric:
 
 
 ACCURACY = ChainMetric("accuracy", higher_is_better=True)
+ROC_AUC = ChainMetric("roc_auc", higher_is_better=True)
 
 
 def validate_metric(metric: ChainMetric | None) -> None:

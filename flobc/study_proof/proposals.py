@@ -264,6 +264,9 @@ def _validate_task(proposal: Proposal) -> None:
 
     options = find_options(proposal)
     require(options is None or not options.start_from, "a task names no earlier model, because the proposal does")
+    # With other shares, two reports could differ by a few patients. A block's AUC would ignore the minimum of events.
+    has_choices = options is not None and (options.validation_share or options.test_share or options.metric)
+    require(not has_choices, "the task of a study chooses neither the shares of its parts nor its metric")
     expected_schema = SCHEMA if proposal.schema else ""
     require(
         (options.schema if options else "") == expected_schema,

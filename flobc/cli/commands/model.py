@@ -21,8 +21,9 @@ from flobc.chain.readers.decryption_keys import attach_decryption_keys
 from flobc.chain.run_directory import CODE, is_run_directory, load_settings, load_stored_genesis, load_tests
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options, require_height
 from flobc.cli.click_extensions import bundle, command, flag, option
+from flobc.cli.commands.predict import write_predictions
 from flobc.cli.output import Console, describe_rows, show_share
-from flobc.cli.run_directories import check_parent_folder
+from flobc.cli.run_directories import check_parent_folder, require_unused
 from flobc.cli.shared_options import (
     FILE,
     NAME,
@@ -43,6 +44,7 @@ from flobc.learning.learners.shards import Shards
 from flobc.learning.task_api.calls import get_encoding, has_encoding
 from flobc.learning.task_api.model_files import CONSTANT_PREFIX
 from flobc.learning.task_api.task import DataSource, Splits, Vector
+from flobc.learning.tasks.held_out_predictions import predict_held_out
 from flobc.learning.tasks.registry import get_agreed_workload
 from flobc.model_export.card import NO_TEST_SET
 from flobc.model_export.export import export_folder, export_model
@@ -308,6 +310,7 @@ def _require_model_info(workload: Workload) -> None:
 @option("--data", PATH, "a table, a folder of tables, or a folder of images; all its examples are used")
 @option("--partition-by", NAME, "a column such as hospital, or folder for images; each site gets its own results")
 @option("--height", _HEIGHT, "height of the model, or best (default: the newest); 0 is the first model")
+@option("--predictions", FILE, "write the validation and test rows of the chain's table, with their predictions")
 @data_dir_option
 @task_option
 @reader_options
@@ -316,6 +319,7 @@ def evaluate(
     data: Path | None,
     partition_by: str | None,
     height: Height,
+    predictions: Path | None,
     data_dir: Path | None,
     task_name: str | None,
     key_file: Path | None,
@@ -333,6 +337,10 @@ def evaluate(
         raise UsageError("--partition-by needs --data; name a table.")
 
     root = location.path
+    if predictions and (data is not None or (root is not None and is_exported_model(root))):
+        raise UsageError("--predictions writes a chain's own held-out rows; for other data, use flobc model predict.")
+    require_unused(predictions)
+
     if root is not None and is_exported_model(root):
         if data is None or height is not None or task_name:
             raise UsageError(f"{root.name} is one exported model, so it needs --data and takes no --height or --task.")
@@ -357,7 +365,11 @@ def evaluate(
         learners = learners.with_splits(_require_test_set(root, learners.shards, is_other_data=is_other_data))
 
     validate_same_model(workload, reader.genesis)
-    print_results(_measure(learners, read_model(reader, model_height)), notes=[], console=console)
+    vector = read_model(reader, model_height)
+    if predictions:
+        num_rows = write_predictions([predict_held_out(learners.shards, vector)], predictions)
+        console.say(f"{predictions} has the {num_rows} held-out rows with their predictions.")
+    print_results(_measure(learners, vector), notes=[], console=console)
 
 
 def _is_other_data(root: Path | None, data_dir: Path | None) -> bool:

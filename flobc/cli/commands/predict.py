@@ -45,10 +45,10 @@ def predict(model_file: Path, file: str, out: Path | None, console: Console) -> 
         for _, text in _format_blocks(blocks, is_sheet=False):
             print(str(text, "utf-8"), end="", flush=True)
     else:
-        console.answer({}, (("written", out), ("predictions", _write_sheet(blocks, out))))
+        console.answer({}, (("written", out), ("predictions", write_predictions(blocks, out))))
 
 
-def _write_sheet(blocks: Iterable[Predictions], out: Path) -> int:
+def write_predictions(blocks: Iterable[Predictions], out: Path) -> int:
     """Write the whole file or nothing, and return the number of predictions."""
     num_rows = 0
 

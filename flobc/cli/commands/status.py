@@ -12,6 +12,7 @@ from flobc.analysis.convergence import ChainCommands, build_release_commands, de
 from flobc.analysis.directory_commands import find_commands
 from flobc.analysis.health import read_health
 from flobc.analysis.problem_notices import NoticeWatch, describe_notice, describe_site_table, list_sentences
+from flobc.analysis.site_table import describe_unmeasured
 from flobc.analysis.stalled_round import find_stalled_round
 from flobc.chain.annotations import Annotations
 from flobc.chain.block_checks import read_certified_block, read_newest_state
@@ -75,7 +76,7 @@ def status(location: ChainLocation, console: Console) -> None:
     # Each step adds its part to ``data``, for --json, and to ``shown``, for people.
     data = describe_chain(reader, path, attendance, annotations.rounds) | {"path": location.describe(reader)}
     study_facts = dict(list_study_facts(reader, annotations))
-    shown = [*show_members(annotations), *study_facts.items(), *describe_fields(data)]
+    shown = [*show_members(annotations), *study_facts.items(), *show_chain(data)]
     data |= describe_members(annotations)
     data["names"] = {key.hex(): annotations.names[key] for key in annotations.sort_by_name(annotations.names)}
     if study_facts:
@@ -130,6 +131,12 @@ def status(location: ChainLocation, console: Console) -> None:
         print_site_measurements(table)
 
 
+def show_chain(data: Mapping[str, object]) -> Iterator[tuple[str, object]]:
+    """Yield the JSON data of ``describe_chain`` for people, who could take a median for the result on all data."""
+    for key, (name, value) in zip(data, describe_fields(data), strict=True):
+        yield name, f"{value} (the validators' median)" if key.startswith("validation_") else value
+
+
 def describe_stall(reader: ChainReader, path: Path | None) -> dict[str, object]:
     """Return JSON data that says what a stalled round waits for.
 
@@ -180,9 +187,11 @@ def describe_tolerance(reader: ChainReader, path: Path | None) -> dict[str, obje
 
 
 def show_validation_data(reader: ChainReader, annotations: Annotations) -> list[tuple[str, str]]:
-    """Return which validators have left with their data, if any, as a name and a value for people."""
+    """Return which validators have left with their data, or give no metric, as names and values for people."""
     departed = describe_departed(reader.genesis, reader.find_configuration().validators, annotations.get_name)
-    return [("validation data", departed)] if departed else []
+    head = read_certified_block(reader, reader.height) if reader.height else None
+    unmeasured = "" if head is None else describe_unmeasured(reader.genesis, head, annotations.name_validator)
+    return [("validation data", clause) for clause in (departed, unmeasured) if clause]
 
 
 def show_spending(spent: Mapping[bytes, float], annotations: Annotations) -> list[tuple[str, str]]:

@@ -46,7 +46,7 @@ def load_arrays(name: str, files: Sequence[Path], data_options: DataOptions) -> 
         require_no_copied_file(groups.tolist(), persons)
     contents = (row.tobytes() + label.tobytes() for row, label in zip(values, examples.labels, strict=True))
     rows, known_parts = divide_examples(
-        contents, persons, examples.labels, groups, None, data_options.division.known_parts
+        contents, persons, examples.labels, groups, None, data_options.division.known_parts, data_options.shares
     )
 
     if model_encoding is not None:

@@ -8,21 +8,11 @@ import numpy as np
 from flobc.errors import DataError
 from flobc.learning.data.chats import CHATS, ChatLine, read_chats, read_field
 from flobc.learning.data.data_files import find_part
-from flobc.learning.data.division import (
-    divide_examples,
-    join_persons,
-    require_no_copied_file,
-)
+from flobc.learning.data.division import divide_examples, join_persons, require_no_copied_file
 from flobc.learning.data.loaded_data import DataOptions, LoadedData, build_splits
 from flobc.learning.data.partitioning import ShardScheme, assign_indices
-from flobc.learning.data.party_files import (
-    Manifest,
-    require_new,
-    write_parties,
-)
-from flobc.learning.data.repeated_ids import (
-    list_rows,
-)
+from flobc.learning.data.party_files import Manifest, require_new, write_parties
+from flobc.learning.data.repeated_ids import list_rows
 from flobc.learning.data.task_uri import CHAT_FILE
 from flobc.learning.task_api.copies import number_copies
 from flobc.learning.task_api.task import Examples, Indices
@@ -50,7 +40,9 @@ def load_chats(path: Path, files: Sequence[Path], data_options: DataOptions) -> 
         if given_parts is None:
             require_no_copied_file((line.file for line in lines), copies)
         persons = join_persons(persons, copies)
-    rows, parts = divide_examples(contents, persons, labels, groups, given_parts, data_options.division.known_parts)
+    rows, parts = divide_examples(
+        contents, persons, labels, groups, given_parts, data_options.division.known_parts, data_options.shares
+    )
 
     notes = [f"{path.name}: {len(lines)} chats; loss and accuracy are those of the answers' tokens"]
     num_plain = sum(line.chat.is_plain for line in lines)

@@ -13,7 +13,8 @@ from typing import Any, Protocol, TypeIs
 import numpy as np
 import numpy.typing as npt
 
-from flobc.errors import DataError
+from flobc.errors import DataError, UsageError
+from flobc.learning.data.held_out_shares import DEFAULT_SHARE, DEFAULT_SHARES, HeldOutShares
 from flobc.learning.data.partitioning import find_classes, split_stratified
 from flobc.learning.data.repeated_ids import find_representatives
 from flobc.learning.task_api.capabilities import has_members
@@ -23,8 +24,6 @@ Names = npt.NDArray[np.str_]
 KnownParts = Mapping[str, int]
 """The part of each row and person that an earlier division has seen, by its key."""
 
-HELD_BACK_SHARE = 0.2
-"""Share of the examples for the validators, and again for the test."""
 TRAIN, VALIDATION, TEST, UNDECIDED = range(4)
 """Of two parts that rows of one person have, the lower one counts. So nothing moves from the training into the test."""
 _COPIED_SHARE = 0.5
@@ -71,7 +70,12 @@ def has_division(task: object) -> TypeIs[DividingTask]:
     return has_members(task, DividingTask)
 
 
-def divide(labels: npt.NDArray[Any], groups: Names | None = None, given: Names | None = None) -> list[Indices]:
+def divide(
+    labels: npt.NDArray[Any],
+    groups: Names | None = None,
+    given: Names | None = None,
+    shares: HeldOutShares = DEFAULT_SHARES,
+) -> list[Indices]:
     """Return the rows for training, validation and test. Each class of each group is represented evenly.
 
     Args:
@@ -79,6 +83,7 @@ def divide(labels: npt.NDArray[Any], groups: Names | None = None, given: Names |
         groups: The site of each row, if there are sites.
         given: The part to which each row belongs already: ``train``, ``validation`` or ``test``. Parts without a row
             are taken from ``train``.
+        shares: The sizes of the parts that are not given.
 
     Raises:
         DataError: There are too few rows.
@@ -97,17 +102,28 @@ def divide(labels: npt.NDArray[Any], groups: Names | None = None, given: Names |
             prescribed_rows[part] = np.flatnonzero(given == part)
             free_rows = np.setdiff1d(free_rows, prescribed_rows[part])
 
-    num_held_back = int(len(free_rows) * HELD_BACK_SHARE)
-    if num_held_back == 0:
+    if len(free_rows) < shares.fewest:
         raise DataError(
-            f"{len(free_rows)} examples are too few to train, validate and test; give hundreds, at least 5."
+            f"{len(free_rows)} examples are too few to train, validate and test; give hundreds, at least "
+            f"{shares.fewest}."
         )
 
     # ``split_stratified`` divides examples. With row numbers as their features, its parts tell which rows they got.
-    sizes = [0 if part in prescribed_rows else num_held_back for part in ("validation", "test")]
+    sizes = [0 if part in prescribed_rows else shares.count(part, len(free_rows)) for part in ("validation", "test")]
     parts = split_stratified(Examples(free_rows, strata[free_rows]), (len(free_rows) - sum(sizes), *sizes))
     train, validation, test = (np.sort(np.asarray(part.features)) for part in parts)
     return [train, prescribed_rows.get("validation", validation), prescribed_rows.get("test", test)]
+
+
+def require_effect(shares: HeldOutShares, given: Names | None) -> None:
+    """Check that the user has chosen no size for a part that the files prescribe.
+
+    Raises:
+        UsageError: One is chosen.
+    """
+    for part, share in (("validation", shares.validation), ("test", shares.test)):
+        if share != DEFAULT_SHARE and given is not None and part in given:
+            raise UsageError(f"The files already say which examples are for {part}; leave out --{part}-share.")
 
 
 def divide_persons(
@@ -116,6 +132,7 @@ def divide_persons(
     groups: Names | None = None,
     given: Names | None = None,
     known: Indices | None = None,
+    shares: HeldOutShares = DEFAULT_SHARES,
 ) -> list[Indices]:
     """Like :func:`divide`, but keep each person's rows together.
 
@@ -125,10 +142,12 @@ def divide_persons(
         groups: The site of each row, if there are sites.
         given: The part that the files prescribe for each row, if they do.
         known: The part that each row must keep, or ``UNDECIDED``.
+        shares: The sizes of the parts of the undecided persons.
 
     Raises:
         DataError: There are too few persons, or a given part has only copies of another one's examples.
     """
+    require_effect(shares, given)
     representatives = find_representatives(persons, labels)
     parts = np.full(len(representatives), UNDECIDED) if known is None else _find_lowest(persons, known)
 
@@ -143,7 +162,7 @@ def divide_persons(
     new = np.flatnonzero(parts == UNDECIDED)
     try:
         rows = representatives[new]
-        drawn = divide(labels[rows], select(groups, rows), select(given_by_person, new)) if len(new) else []
+        drawn = divide(labels[rows], select(groups, rows), select(given_by_person, new), shares) if len(new) else []
     except DataError:
         if len(new) == len(parts):
             raise
@@ -160,11 +179,13 @@ def divide_examples(
     groups: Names | None,
     given: Names | None,
     known: KnownParts,
+    shares: HeldOutShares = DEFAULT_SHARES,
 ) -> tuple[list[Indices], KnownParts]:
     """Like :func:`divide_persons`, but keep the ``known`` parts. Also return the parts by the keys of ``contents``."""
     keys = compute_keys(contents)
     kept_parts, may_be_edited = look_up(known, keys)
-    rows = keep_apart(persons, divide_persons(persons, labels, groups, given, kept_parts), kept_parts, may_be_edited)
+    drawn_rows = divide_persons(persons, labels, groups, given, kept_parts, shares)
+    rows = keep_apart(persons, drawn_rows, kept_parts, may_be_edited)
     return rows, merge_parts({}, keys, number_parts(rows).tolist())
 
 

@@ -11,6 +11,7 @@ import numpy.typing as npt
 from flobc.learning.data.chats import Chat
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.division import Division, KnownParts, Names, select
+from flobc.learning.data.held_out_shares import DEFAULT_SHARES, HeldOutShares
 from flobc.learning.data.task_uri import TaskUri, is_pretrained, parse_criterion, resolve
 from flobc.learning.task_api.task import Examples, Indices, Splits
 
@@ -40,6 +41,7 @@ class DataOptions:
         is_draft: Whether the result is the draft of a schema, which the user will read. Doubtful guesses are then
             warnings instead of errors, and a given ``schema`` is fitted again. A draft has no examples.
         is_exact: Whether the encoding keeps exact means and rare values. The caller must then protect it itself.
+        shares: How much of the data is for validation and test.
         division: The earlier division that the data continues.
     """
 
@@ -59,6 +61,7 @@ class DataOptions:
     time: str = ""
     is_draft: bool = False
     is_exact: bool = False
+    shares: HeldOutShares = DEFAULT_SHARES
     division: Division = field(default_factory=Division)
 
     def list_columns(self) -> list[str]:
@@ -82,6 +85,7 @@ def build_data_options(task: TaskUri, directory: Path | None) -> DataOptions:
         where=task.where,
         event=task.event,
         time=task.time,
+        shares=task.shares,
     )
 
 

@@ -12,15 +12,8 @@ import numpy.typing as npt
 from flobc.errors import DataError
 from flobc.learning.data.array_loading import describe_arrays, number_classes
 from flobc.learning.data.data_files import find_part, list_files
-from flobc.learning.data.disclosure import (
-    FEWEST_PERSONS,
-    require_frequent_classes,
-)
-from flobc.learning.data.division import (
-    KnownParts,
-    divide_examples,
-    require_no_copied_file,
-)
+from flobc.learning.data.disclosure import FEWEST_PERSONS, require_frequent_classes
+from flobc.learning.data.division import KnownParts, divide_examples, require_no_copied_file
 from flobc.learning.data.image_folder import (
     PARTS,
     ImageFile,
@@ -30,12 +23,7 @@ from flobc.learning.data.image_folder import (
     require_same_classes,
 )
 from flobc.learning.data.loaded_data import ARRAYS, DataOptions, LoadedData, build_splits
-from flobc.learning.data.parquet_and_arrow import (
-    has_pictures,
-    is_arrow,
-    list_arrow_pictures,
-    read_arrow,
-)
+from flobc.learning.data.parquet_and_arrow import has_pictures, is_arrow, list_arrow_pictures, read_arrow
 from flobc.learning.task_api.copies import number_copies
 from flobc.learning.task_api.task import Examples, Indices
 
@@ -153,7 +141,9 @@ def _divide_pictures(
         require_no_copied_file(sites.tolist(), persons)
 
     given_parts = np.array([PARTS.get(picture.part, "train") for picture in pictures])
-    divided = divide_examples(map(bytes, checksums), persons, labels, sites, given_parts, options.division.known_parts)
+    divided = divide_examples(
+        map(bytes, checksums), persons, labels, sites, given_parts, options.division.known_parts, options.shares
+    )
     if options.encoding is None and not options.is_exact:
         sizes = Counter(
             label for label, _ in set(zip((each.label for each in pictures), persons.tolist(), strict=True))

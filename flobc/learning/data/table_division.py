@@ -11,7 +11,6 @@ from flobc.errors import DataError
 from flobc.learning.data.cells import Cells, FileCells
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.division import (
-    HELD_BACK_SHARE,
     UNDECIDED,
     VALIDATION,
     KnownParts,
@@ -25,8 +24,10 @@ from flobc.learning.data.division import (
     look_up,
     merge_parts,
     number_parts,
+    require_effect,
     require_no_copied_file,
 )
+from flobc.learning.data.held_out_shares import HeldOutShares
 from flobc.learning.data.number_forms import LARGEST
 from flobc.learning.data.partitioning import list_members
 from flobc.learning.data.repeated_ids import number_ids, number_persons, read_ids, renumber, require_one_part
@@ -163,6 +164,8 @@ def divide_table(
     times: npt.NDArray[np.float64] | None,
     known: KnownParts,
     contents: Sequence[str],
+    *,
+    shares: HeldOutShares,
 ) -> list[Indices]:
     """Return the rows for training, validation and test.
 
@@ -174,6 +177,7 @@ def divide_table(
         times: The time of each row, if the newest rows are to be tested.
         known: The parts of earlier divisions.
         contents: The columns by which these know a row.
+        shares: The sizes of the parts.
 
     Raises:
         DataError: There are too few persons, or the files have a person in two parts.
@@ -188,13 +192,14 @@ def divide_table(
         kept_parts, may_be_edited = look_up(known, persons.list_id_keys(), _compute_row_keys(table, contents))
 
     if times is None:
-        _require_enough(persons, given)
-        rows = divide_persons(numbers, labels, groups, given, kept_parts)
+        _require_enough(persons, given, shares)
+        rows = divide_persons(numbers, labels, groups, given, kept_parts, shares)
     else:
+        require_effect(shares, given)
         # All rows of a person count as being as old as the oldest one, so they stay together.
         earliest_times = np.full(numbers.max() + 1, np.inf)
         np.minimum.at(earliest_times, numbers, times)
-        rows = divide_by_time(earliest_times[numbers], HELD_BACK_SHARE, given)
+        rows = divide_by_time(earliest_times[numbers], shares, given)
 
     # In the training, such a row could be a tested person's. In the test, it could be a trained one's.
     parts = number_parts(rows)
@@ -207,12 +212,12 @@ def _compute_row_keys(table: Table, contents: Sequence[str]) -> list[str]:
     return compute_keys(map("\0".join, zip(*columns, strict=True)))
 
 
-def _require_enough(persons: TablePersons, given: Names | None) -> None:
+def _require_enough(persons: TablePersons, given: Names | None, shares: HeldOutShares) -> None:
     num_free = np.count_nonzero(np.bincount(persons.numbers if given is None else persons.numbers[given == "train"]))
-    if persons.column and int(num_free * HELD_BACK_SHARE) == 0:  # validation and test would be empty
+    if persons.column and num_free < shares.fewest:
         raise DataError(
             f"The column {persons.column!r} of {persons.table.name} has {num_free} different values to divide, too "
-            "few to train, validate and test; give --group-by a column with at least 5."
+            f"few to train, validate and test; give --group-by a column with at least {shares.fewest}."
         )
 
 

@@ -427,7 +427,9 @@ def _divide_table(
     times = read_times(table, options.split_by) if options.split_by else None
     contents = _list_contents(table, given_schema.columns if given_schema else (), options)
     known_parts = options.division.known_parts
-    rows = divide_table(persons, cohort.labels, cohort.groups, cohort.given_parts, times, known_parts, contents)
+    rows = divide_table(
+        persons, cohort.labels, cohort.groups, cohort.given_parts, times, known_parts, contents, shares=options.shares
+    )
 
     notes = []
     warnings = []

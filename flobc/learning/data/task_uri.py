@@ -9,7 +9,9 @@ from typing import Any
 from urllib.parse import parse_qsl, urlencode
 
 from flobc.errors import UsageError
+from flobc.learning.data.held_out_shares import HeldOutShares, parse_shares
 from flobc.learning.user_code.task_names import DATA
+from flobc.protocol.chain_metric import ACCURACY, ROC_AUC
 from flobc.text.did_you_mean import suggest
 
 PREFIX = DATA
@@ -25,7 +27,21 @@ CHAT_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 CHAT_FILE = ".jsonl"
 CHAT_KIND = "chats"
 _BASES = ("float32", "bfloat16", "4bit")
-_NOT_FOR_CHATS = ("label", "schema", "size", "drop", "class_weight", "text", "split_by", "where", "event", "time")
+_NOT_FOR_CHATS = (
+    "label",
+    "schema",
+    "size",
+    "drop",
+    "class_weight",
+    "text",
+    "split_by",
+    "where",
+    "event",
+    "time",
+    "metric",
+)
+METRICS = (ROC_AUC.name, ACCURACY.name)
+"""The values of ``metric``."""
 ALL_WEIGHTS = "all"
 TUNINGS = ("lora", ALL_WEIGHTS)
 """The values of ``tune``. The first is the default."""
@@ -114,6 +130,9 @@ class TaskUri:
         kind: ``chats`` if the path is a folder of chat files.
         event: The label's class that is the event.
         time: The column with the time to the event or to censoring. The model then predicts survival.
+        metric: What blocks certify of a classifier: one of ``METRICS``.
+        validation_share: The share of the data for the validators, such as ``0.3``.
+        test_share: The same for the test.
     """
 
     path: str
@@ -133,10 +152,17 @@ class TaskUri:
     kind: str = ""
     event: str = ""
     time: str = ""
+    metric: str = ""
+    validation_share: str = ""
+    test_share: str = ""
 
     def __post_init__(self) -> None:
         for criterion in self.where:
             parse_criterion(criterion)
+
+        parse_shares(self.validation_share, self.test_share)
+        if self.metric not in ("", *METRICS):
+            raise UsageError(f"--metric must be {' or '.join(METRICS)}, not {self.metric!r}.")
 
         if self.kind not in ("", CHAT_KIND):
             raise UsageError(f"The kind of data can only be {CHAT_KIND}, not {self.kind!r}.")
@@ -150,6 +176,11 @@ class TaskUri:
 
         if self.size and not (self.size.isdecimal() and int(self.size) >= 8):
             raise UsageError(f"The size of images must be a whole number of at least 8 pixels, not {self.size!r}.")
+
+    @property
+    def shares(self) -> HeldOutShares:
+        """How much of the data is for validation and test."""
+        return parse_shares(self.validation_share, self.test_share)
 
     @property
     def has_chats(self) -> bool:

@@ -17,6 +17,7 @@ from flobc.errors import DataError
 from flobc.learning.data.column_encoding import read_numbers, recognise_kind
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.date_forms import looks_like_date, parse_dates
+from flobc.learning.data.held_out_shares import HeldOutShares
 from flobc.learning.data.number_forms import Numbers
 from flobc.learning.task_api.task import Indices
 from flobc.text.did_you_mean import suggest
@@ -76,12 +77,12 @@ def _parse_times(table: Table, name: str) -> Numbers:
     return cells.numbers  # row numbers are not numeric inputs, but they have an order
 
 
-def divide_by_time(times: Numbers, share: float, given: npt.NDArray[np.str_] | None) -> list[Indices]:
+def divide_by_time(times: Numbers, shares: HeldOutShares, given: npt.NDArray[np.str_] | None) -> list[Indices]:
     """Return the rows for training, validation and test, from old to new. Rows of one time stay together.
 
     Args:
         times: A number for each row that grows with time, of shape (N,).
-        share: About this share of the rows is for validation, and again for the test.
+        shares: About these shares of the rows are for validation and test.
         given: The part that the files prescribe for each row, if any. Only missing parts are taken from training.
 
     Raises:
@@ -93,7 +94,7 @@ def divide_by_time(times: Numbers, share: float, given: npt.NDArray[np.str_] | N
         raise DataError("The files already say which rows are for validation and test; leave out --split-by.")
 
     free_rows = np.setdiff1d(np.arange(len(times)), np.concatenate(list(parts.values())))
-    target_size = int(len(free_rows) * share)
+    target_sizes = {part: shares.count(part, len(free_rows)) for part in missing_parts}
     while missing_parts:  # cut off the newest rows, for the test before the validation
         distinct_times, num_older_rows = np.unique(np.sort(times[free_rows]), return_index=True)
         if len(distinct_times) <= len(missing_parts):
@@ -104,7 +105,7 @@ def divide_by_time(times: Numbers, share: float, given: npt.NDArray[np.str_] | N
         # The newest part begins at the time that comes closest to its size. Each earlier part needs its own time.
         num_reserved = len(missing_parts)
         sizes = len(free_rows) - num_older_rows[num_reserved:]
-        start_time = distinct_times[num_reserved + np.abs(sizes - target_size).argmin()]
+        start_time = distinct_times[num_reserved + np.abs(sizes - target_sizes[missing_parts[-1]]).argmin()]
         parts[missing_parts.pop()] = free_rows[times[free_rows] >= start_time]
         free_rows = free_rows[times[free_rows] < start_time]
     return [free_rows, parts["validation"], parts["test"]]

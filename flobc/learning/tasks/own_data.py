@@ -74,9 +74,10 @@ from flobc.learning.tasks.rare_classes import (
     build_weighted_objective,
     compute_class_weights,
     describe_missed_classes,
+    score_mean_auc,
 )
 from flobc.learning.tasks.survival import CONCORDANCE, COX
-from flobc.protocol.chain_metric import ACCURACY, ChainMetric
+from flobc.protocol.chain_metric import ACCURACY, ROC_AUC, ChainMetric
 from flobc.text.did_you_mean import suggest
 
 logger = logging.getLogger(__name__)
@@ -163,11 +164,21 @@ class DataTask(TorchTask):
         return full_encoding
 
     def get_chain_metric(self) -> ChainMetric:
-        """Return the first metric of :func:`choose_metrics`, for which the encoding suffices."""
+        """Return one metric of :func:`choose_metrics`. The encoding decides, because a party may have no data.
+
+        Raises:
+            UsageError: The user has chosen one, but the data has no classes.
+        """
         encoding = self.get_encoding()
-        if has_time(encoding):
-            return CONCORDANCE
-        return ACCURACY if list_classes(encoding) else R2
+        classes = list_classes(encoding)
+        if classes:
+            # With rare events, every model has nearly the same accuracy.
+            default = ROC_AUC if len(classes) == 2 and "columns" in encoding else ACCURACY
+            return ChainMetric(self.options.metric or default.name, higher_is_better=True)
+
+        if self.options.metric:
+            raise UsageError(f"--metric {self.options.metric} needs a label with classes; leave it out.")
+        return CONCORDANCE if has_time(encoding) else R2
 
     def keep_encoding(self, encoding: Mapping[str, Any]) -> None:
         """Use an earlier result of :meth:`get_encoding`, instead of deriving one from the data."""
@@ -308,7 +319,7 @@ class DataTask(TorchTask):
             self._table = None if data.rows is None else (path, replace(data_options, encode_picture=None))
 
             labels = data.splits.train.labels
-            self.metrics, notes = choose_metrics(data.encoding, labels)
+            self.metrics, notes = choose_metrics(data.encoding, labels, with_auc=options.metric == ROC_AUC.name)
             weight_notes = self._weigh_classes(data.encoding, labels)
             self.notes = (*data.notes, *weight_notes, *notes, *self.describe_start())
         return data.splits
@@ -324,7 +335,7 @@ class DataTask(TorchTask):
         pretrained = self.find_pretrained(source)
 
         # These columns only divide the data, so the file need not have them.
-        options = replace(self.options, partition_by="", group_by="", split_by="")
+        options = replace(self.options, partition_by="", group_by="", split_by="", validation_share="", test_share="")
         data_options = replace(build_data_options(options, source.directory), encoding=encoding)
         if pretrained is not None:
             data_options = replace(data_options, encode_picture=pretrained.encode_picture)
@@ -438,8 +449,8 @@ def choose_objective(encoding: Mapping[str, Any]) -> Objective:
     return OBJECTIVES["cross_entropy" if list_classes(encoding) else "mse"]
 
 
-def choose_metrics(encoding: Mapping[str, Any], labels: Array) -> tuple[Metrics, list[str]]:
-    """Return the metrics that fit these labels, and notes about them."""
+def choose_metrics(encoding: Mapping[str, Any], labels: Array, *, with_auc: bool = False) -> tuple[Metrics, list[str]]:
+    """Return the metrics that fit these labels, and notes about them. ``with_auc`` is for more than two classes."""
     if has_time(encoding):
         return {CONCORDANCE.name: CONCORDANCE.name}, [f"{CONCORDANCE.name} is Harrell's C; guessing gives 0.5"]
 
@@ -460,6 +471,9 @@ def choose_metrics(encoding: Mapping[str, Any], labels: Array) -> tuple[Metrics,
         rare_class = 1 - frequent_class
         metrics |= build_ranking_metrics(rare_class)
         notes.append(f"average_precision is that of {classes[rare_class]!r}; guessing gives {1 - share:.4f}")
+    elif with_auc:
+        metrics[ROC_AUC.name] = score_mean_auc
+        notes.append(f"{ROC_AUC.name} is the mean of each class against all others")
     return metrics, notes
 
 

@@ -99,6 +99,15 @@ def _score_ranking(name: str, positive: int, estimator: Any, scores: Array, labe
     return float(score(labels == positive, margins))
 
 
+def score_mean_auc(estimator: Any, scores: Array, labels: Array) -> float:
+    """Return the mean AUC of each class against all others, from logits of shape (N, C); NaN if one is missing."""
+    from sklearn.metrics import roc_auc_score  # noqa: PLC0415 - takes seconds
+
+    if len(np.unique(labels)) < scores.shape[1]:
+        return math.nan
+    return float(roc_auc_score(labels, estimator.predict_proba(scores), multi_class="ovr"))
+
+
 def describe_missed_classes(
     found: Sequence[int], labels: Array, classes: Sequence[str], *, is_weighted: bool, is_private: bool
 ) -> list[str]:

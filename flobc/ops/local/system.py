@@ -86,6 +86,7 @@ from flobc.ops.polling import wait_until
 from flobc.preparation.data_shards import warn_of_small_shards
 from flobc.preparation.genesis_builder import RequireRoom, list_first_vectors, prepare_chain, state_budget
 from flobc.preparation.member_names import NO_NAMES, GivenNames
+from flobc.preparation.missing_classes import warn_of_missing_classes
 from flobc.preparation.node_learners import open_learners
 from flobc.preparation.resolve import adopt_values, note_codec_reason
 from flobc.preparation.run_sites import list_sites, name_sites
@@ -187,6 +188,7 @@ def create_system(
     if learners is not None:
         require_decisions(prepared, learners, can_leave_out=False)
         warn_of_small_shards(shards, prepared.genesis)
+        warn_of_missing_classes(prepared, learners)
 
     save_sites(root, list_sites(prepared, shards))
     if shards is not None:

@@ -42,6 +42,8 @@ from flobc.learning.learners.triggers import Probe, measure_triggers
 from flobc.learning.task_api.split_overlap import describe_overlap
 from flobc.learning.task_api.task import Examples, Splits, Vector
 from flobc.learning.task_api.trigger_results import TriggerResult, describe_backdoors
+from flobc.learning.tasks.held_out_predictions import predict_held_out
+from flobc.learning.tasks.predictions import Predictions
 from flobc.learning.user_code.plugins import explaining_changed_functions
 from flobc.learning.user_code.rule_state import decode_state
 from flobc.node.plugin_calls import join_pages
@@ -388,6 +390,15 @@ class RunResult:
     def test_groups(self) -> npt.NDArray[np.str_] | None:
         """The site of each of these examples, of shape (N,), or None if the data has no groups."""
         return None if self.learners.shards is None else self.learners.shards.test_groups
+
+    @cached_property
+    def held_out_predictions(self) -> Predictions:
+        """The last model's predictions for the validation rows and the test rows of a table.
+
+        Their ``inputs`` have each row's ``part``, ``file`` and ``line``, and its cells. For other data than a table of
+        a ``data:`` task, this raises UsageError.
+        """
+        return predict_held_out(self.learners.shards, self.vector)
 
     @cached_property
     def site_tests(self) -> list[Row]:

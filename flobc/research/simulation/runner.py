@@ -61,6 +61,7 @@ from flobc.preparation.genesis_builder import (
 )
 from flobc.preparation.held_out import HeldOut, describe_no_test, inherit_parts, save_record
 from flobc.preparation.member_names import order_by_site
+from flobc.preparation.missing_classes import warn_of_missing_classes
 from flobc.preparation.node_learners import open_learners
 from flobc.preparation.resolve import end_at, fit_training, note_codec_reason, set_start
 from flobc.preparation.run_sites import list_sites
@@ -398,6 +399,7 @@ def _prepare(request: RunRequest) -> tuple[PreparedChain, Learners, Sequence[Pro
     if request.simulation is None and not is_resumed:  # a scenario is there to show what happens to such a site
         require_decisions(prepared, learners, can_leave_out=True)
     warn_of_small_shards(shards, prepared.genesis)
+    warn_of_missing_classes(prepared, learners)
     _warn_if_keys_change_model(prepared, has_scenario=request.simulation is not None)
     return prepared, learners, probes
 

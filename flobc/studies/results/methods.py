@@ -7,6 +7,7 @@ from flobc.analysis.site_remarks import list_site_remarks, read_bodies
 from flobc.analysis.site_table import read_site_table
 from flobc.chain.annotations import SiteNodes
 from flobc.chain.readers import ChainReader
+from flobc.learning.data.held_out_shares import show_percent
 from flobc.learning.data.table_encoding import TableEncoding
 from flobc.learning.data.task_uri import PREFIX, parse_data_name
 from flobc.learning.task_api.train_settings import OWN_OPTIMIZER, decode_budget, decode_train_settings
@@ -254,10 +255,11 @@ def describe_split(genesis: Genesis, schema: TableEncoding | None) -> list[str]:
     if column := task.split_by or (schema and schema.split_by):
         method = f"in the order of “{column}”, oldest first,"
     unit = "Patients" if task.group_by or (schema and schema.group_by) else "Rows"
+    training, validation, test = map(show_percent, (task.shares.training, task.shares.validation, task.shares.test))
 
     # The second sentence is always included, because no signed record says whether a site had such files.
     return [
-        f"{unit} were divided {method} into training (60 %), validation (20 %) and test sets (20 %).",
+        f"{unit} were divided {method} into training ({training}), validation ({validation}) and test sets ({test}).",
         "Any validation or test set that came in its own files was kept.",
     ]
 

@@ -20,8 +20,15 @@ from flobc.learning.task_api.computed_tensors import compute_sketch
 from flobc.learning.task_api.task import Vector
 from flobc.learning.user_code.task_code import COMMON_SUFFIX, find_task_code
 from flobc.learning.user_code.task_names import SCRIPT, split_flower_name, split_script_name
-from flobc.preparation.genesis_builder import FEWEST_HIDING, build_genesis, list_first_vectors, warn_of_single_step
+from flobc.preparation.genesis_builder import (
+    FEWEST_HIDING,
+    build_genesis,
+    has_default_auc,
+    list_first_vectors,
+    warn_of_single_step,
+)
 from flobc.preparation.resolve import explain_masking_minimum, resolve
+from flobc.protocol.chain_metric import ACCURACY
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.params import MIN_MASKED_UPDATES
 from flobc.protocol.sync_schemes import SyncParams, count_needed
@@ -139,6 +146,8 @@ def build_proposal(
 
         # The genesis has no validators and trainers yet, because their keys come with the sites' consents.
         genesis, first_model = build_genesis(settings, workload, (), (), common_examples=common)
+        if has_default_auc(genesis.metric, workload):  # blocks would show it for sites with too few events
+            genesis = replace(genesis, metric=ACCURACY)
         vectors = list_first_vectors(workload, genesis, first_model)
         warn_of_single_step(settings.training, settings.params)
         code = find_task_code(task_name)

@@ -45,6 +45,7 @@ from flobc.node.warm_up import warm_up_validator
 from flobc.numerics.spare_arrays import keep_spare_arrays
 from flobc.preparation.data_shards import describe_own_small_shards, find_source
 from flobc.preparation.genesis_builder import validate_same_model
+from flobc.preparation.missing_classes import describe_missing_classes
 from flobc.preparation.node_learners import find_nonfinite_validation_value, open_validator
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.roles.optimizer_access import build_credential
@@ -145,6 +146,8 @@ def _load_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker
 
     validate_same_model(workload, genesis)
     if warning := describe_own_small_shards(genesis, {f"validation shard {assignment.index}": learner}):
+        logger.warning("%s", warning)
+    if warning := describe_missing_classes(genesis, {"this validator": learner}):
         logger.warning("%s", warning)
     warm_up_validator(genesis)
 

@@ -129,6 +129,7 @@ def test_the_methods_follow_from_the_proposal(finished):
     assert re.search(r"earlier model's means.*without an indicator", " ".join(validated.results.methods))
     genesis = described.deliveries[0].outcome.study.genesis
     assert "It had 4 inputs, 1 hidden layer of 128 units (ReLU), and 2 outputs." in describe_task(genesis, None)
+    assert genesis.metric_name == "accuracy"  # an AUC in a block would ignore the minimum of events
     schema = TableEncoding(Label("days"), (Column("age", "number"), Column("level", "number", gaps=True)))
     assert "an indicator in 1 of 2 numeric columns" in describe_inputs(schema)[-1]
     assert "stratified by outcome, into training (60 %)" in describe_split(genesis, schema)[0]
