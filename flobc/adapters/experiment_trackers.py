@@ -8,7 +8,9 @@ import importlib
 import importlib.util
 import logging
 import re
+import sys
 from collections.abc import Callable, Mapping
+from contextlib import redirect_stdout
 from pathlib import Path
 from typing import Any, Literal, Protocol
 
@@ -117,7 +119,8 @@ class MLflow:
             self._library.set_tags(dict(facts))
         finally:  # or the next start in this process would take the run for the user's own
             if self._has_started_run:
-                self._library.end_run(self._STATUSES[status])
+                with redirect_stdout(sys.stderr):  # MLflow prints the run's address, which would spoil --json
+                    self._library.end_run(self._STATUSES[status])
 
 
 class WeightsAndBiases:

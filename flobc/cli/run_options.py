@@ -15,14 +15,14 @@ from flobc.cli.click_extensions import Decorator, bundle, flag, option
 from flobc.cli.shared_options import NAME, PATH
 from flobc.config.parameters import OPTIONS, PARAMETERS, Given, Parameter, list_options
 from flobc.config.run_parameters import RESTART_PARAMETERS
-from flobc.config.value_types import NO_TRAINERS, accept_plain, choice, expand_path, text
+from flobc.config.value_types import NO_TRAINERS, accept_plain, expand_path, text
 from flobc.errors import UsageError
 from flobc.learning.data.data_files import TABLES, list_chat_files
-from flobc.learning.data.held_out_shares import DEFAULT_SHARE, parse_shares
+from flobc.learning.data.held_out_shares import parse_split
 from flobc.learning.data.loaded_data import DataOptions
 from flobc.learning.data.loader import count_groups
 from flobc.learning.data.partitioning import BY_SITE
-from flobc.learning.data.task_uri import CHAT_FILE, CHAT_KIND, IMAGE_MODELS, METRICS, TUNINGS, TaskUri, is_pretrained
+from flobc.learning.data.task_uri import CHAT_FILE, CHAT_KIND, IMAGE_MODELS, TUNINGS, TaskUri, is_pretrained
 from flobc.learning.tasks import shipped_names
 from flobc.learning.tasks.export_files import read_exported_encoding
 from flobc.text.did_you_mean import suggest
@@ -82,9 +82,6 @@ class OwnData:
     partition_by: str | None
     group_by: str | None
     split_by: str | None
-    validation_share: str | None
-    test_share: str | None
-    metric: str | None
     drop: tuple[str, ...]
     where: tuple[str, ...]
     class_weight: str | None
@@ -97,7 +94,6 @@ class OwnData:
 
 
 _OWN_DATA_SECTION = "your own data, without code"
-_SHARE = text("a share such as 30%", metavar="SHARE")
 label_option = partial(option, "--label", NAME, "the column to predict")
 event_option = partial(option, "--event", text("a class", metavar="CLASS"), "the label's class that is the event")
 time_option = partial(option, "--time", NAME, "the column with the time to the event or censoring, for survival")
@@ -130,15 +126,11 @@ own_data_options = bundle(
     time_option(section=_OWN_DATA_SECTION),
     partition_by_option(section=_OWN_DATA_SECTION),
     group_by_option(section=_OWN_DATA_SECTION),
-    split_by_option(section=_OWN_DATA_SECTION),
     option(
-        "--validation-share", _SHARE, "share of the data for the validators (default: 20%)", section=_OWN_DATA_SECTION
-    ),
-    option("--test-share", _SHARE, "share of the data for the test (default: 20%)", section=_OWN_DATA_SECTION),
-    option(
-        "--metric",
-        choice(*METRICS),
-        "what blocks certify of a classifier (default: roc_auc for a table with two classes, else accuracy)",
+        "--split-by",
+        text("a column, shares, or both", metavar="SPEC"),
+        "a time column, to train on old rows and test on the newest; or the parts' sizes, such as "
+        "validation=10%,test=30% (default: 20% each); or both, with a comma between",
         section=_OWN_DATA_SECTION,
     ),
     drop_option(section=_OWN_DATA_SECTION),
@@ -327,14 +319,9 @@ def describe_task(own_data: OwnData, path: str, model: str, sample: Path | None)
     Raises:
         UsageError: If the options contradict each other.
     """
-    names = ("label", "event", "time", "partition_by", "group_by", "split_by", "class_weight", "text", "tune")
-    task_options = {name: getattr(own_data, name) or "" for name in (*names, "metric")}
-
-    # Each share has one spelling, so that 30% resumes a run that 0.3 has started.
-    shares = parse_shares(own_data.validation_share or "", own_data.test_share or "")
-    for name, share in (("validation_share", shares.validation), ("test_share", shares.test)):
-        task_options[name] = "" if share == DEFAULT_SHARE else f"{float(share):.8f}".rstrip("0")
-
+    names = ("label", "event", "time", "partition_by", "group_by", "class_weight", "text", "tune")
+    task_options = {name: getattr(own_data, name) or "" for name in names}
+    task_options |= parse_split(own_data.split_by or "")
     if sample is not None and not path.lower().endswith(CHAT_FILE) and list_chat_files(sample):
         task_options["kind"] = CHAT_KIND
     return TaskUri(

@@ -34,6 +34,7 @@ from flobc.config.value_types import (
     whole,
 )
 from flobc.errors import UsageError
+from flobc.learning.data.held_out_shares import parse_split
 from flobc.learning.task_api.common_examples import EXAMPLES_PER_CLASS
 from flobc.learning.task_api.task import Vector
 from flobc.ports.sites import SiteClient
@@ -455,13 +456,12 @@ def _validate_task(task: str | None, own_data: OwnData) -> None:
         raise UsageError(f"There is no file or folder {own_data.data}; check the path.")
     if own_data.partition_by:
         raise UsageError("--partition-by has no effect, because each site has its own data; leave it out.")
-    if own_data.validation_share or own_data.test_share:
+    split = parse_split(own_data.split_by or "")
+    if split["validation_share"] or split["test_share"]:
         raise UsageError(
             "Studies of one table hold out the same patients, or the difference of their results could reveal a few; "
-            "leave out --validation-share and --test-share."
+            "give --split-by no shares."
         )
-    if own_data.metric:
-        raise UsageError("A study's results page has the AUC of each site that may show one; leave out --metric.")
     if own_data.model and "/" in own_data.model and Path(own_data.model).expanduser().is_dir():
         raise UsageError("A proposal carries no pretrained model; name one of the hub, or load your own in a TASK.")
     if own_data.start_from and own_data.schema:

@@ -42,8 +42,8 @@ def describe_missing_classes(genesis: Genesis, validators: Mapping[str, Learner]
     else:
         effect = f"The median {ROC_AUC.name} leaves such a validator out, and some blocks may state none"
     return (
-        f"In the validation data, {', '.join(clauses[:_SHOWN])}{others}. {effect}. A new chain can have a larger "
-        "--validation-share, fewer --validators, or --metric accuracy."
+        f"In the validation data, {', '.join(clauses[:_SHOWN])}{others}. {effect}. A new chain can have more "
+        "validation rows, as with --split-by validation=30%, or fewer --validators."
     )
 
 

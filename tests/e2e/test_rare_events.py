@@ -107,8 +107,8 @@ def test_the_owner_chooses_the_parts_and_gets_their_predictions(
 ) -> None:
     root, out = str(tmp_path / "run"), tmp_path / "held-out.csv"
     command = ["run", "--data", str(folder / "event.csv"), "--label", "event", "--dir", root, "--validators", "1"]
-    assert main([*command, "--rounds", "1", "--validation-share", "10%", "--test-share", "0.29", "--json"]) == 0
-    assert main([*command, "--rounds", "2", "--validation-share", "0.1", "--test-share", "29%", "--json"]) == 0
+    assert main([*command, "--rounds", "1", "--split-by", "validation=10%,test=0.29", "--json"]) == 0
+    assert main([*command, "--rounds", "2", "--split-by", "test=29%, validation=0.1", "--json"]) == 0
     capsys.readouterr()
     assert main(["model", "evaluate", root, "--predictions", str(out), "--json"]) == 0
     (results,) = json.loads(capsys.readouterr().out)["sites"]
@@ -142,11 +142,11 @@ def test_a_split_by_time_has_the_chosen_sizes(folder: Path) -> None:
 @pytest.mark.parametrize(
     ("label", "query", "sentence"),
     [
-        ("event", "&test_share=30", "--test-share must be a share between 0 and 1, such as 0.3 or 30%, not '30'"),
-        ("event", "&validation_share=0", "--validation-share must be a share"),
+        ("event", "&test_share=30", "The test share must be between 0 and 1, such as 0.3 or 30%, not '30'"),
+        ("event", "&validation_share=0", "The validation share must be between"),
         ("event", "&test_share=0.8", "20 % for validation and 80 % for the test leave nothing to train on"),
         ("event", "&test_share=0.001", "600 examples are too few .* at least 1000"),
-        ("event", "&metric=auc", "--metric must be roc_auc or accuracy"),
+        ("event", "&metric=auc", "metric must be roc_auc or accuracy"),
         ("amount", "&metric=roc_auc", "needs a label with classes"),
     ],
 )
@@ -159,7 +159,7 @@ def test_invalid_share_of_a_part_that_has_its_own_file(folder: Path, tmp_path: P
     header, *lines = (folder / "event.csv").read_text().splitlines(keepends=True)
     (tmp_path / "train.csv").write_text("".join([header, *lines[:400]]))
     (tmp_path / "test.csv").write_text("".join([header, *lines[400:]]))
-    with pytest.raises(UsageError, match="leave out --test-share"):
+    with pytest.raises(UsageError, match="leave out the test share"):
         get_task("data:.?label=event&test_share=0.3").load(DataSource(tmp_path))
 
 

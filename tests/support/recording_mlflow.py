@@ -67,6 +67,7 @@ class RecordingMLflow:
     def end_run(self, status: str) -> None:
         run, self._active = self._active, None
         self._require_server()
+        print(f"View run {run.run_id}")
         run.status = status
 
     def log_params(self, params: dict[str, Any]) -> None:

@@ -123,7 +123,7 @@ def require_effect(shares: HeldOutShares, given: Names | None) -> None:
     """
     for part, share in (("validation", shares.validation), ("test", shares.test)):
         if share != DEFAULT_SHARE and given is not None and part in given:
-            raise UsageError(f"The files already say which examples are for {part}; leave out --{part}-share.")
+            raise UsageError(f"The files already say which examples are for {part}; leave out the {part} share.")
 
 
 def divide_persons(

@@ -26,7 +26,7 @@ class HeldOutShares:
         if self.training <= 0:
             raise UsageError(
                 f"{show_percent(self.validation)} for validation and {show_percent(self.test)} for the test leave "
-                "nothing to train on; lower --validation-share or --test-share."
+                "nothing to train on; lower one of them."
             )
 
     @property
@@ -48,7 +48,7 @@ DEFAULT_SHARES = HeldOutShares()
 
 
 def parse_shares(validation: str, test: str) -> HeldOutShares:
-    """Parse the values of ``--validation-share`` and ``--test-share``. An empty one means the default.
+    """Parse a task's ``validation_share`` and ``test_share``. An empty one means the default.
 
     Raises:
         UsageError: A value is no share above 0, or both leave nothing for the training.
@@ -57,17 +57,47 @@ def parse_shares(validation: str, test: str) -> HeldOutShares:
         >>> show_percent(parse_shares("12.5%", "0.3").training)
         '57.5 %'
     """
-    return HeldOutShares(_parse_share("--validation-share", validation), _parse_share("--test-share", test))
+    return HeldOutShares(_parse_share("validation", validation), _parse_share("test", test))
 
 
-def _parse_share(option: str, text: str) -> Fraction:
+def parse_split(text: str) -> dict[str, str]:
+    """Return the options of a task for the value of ``--split-by``: a time column, the parts' sizes, or both.
+
+    Each share gets one spelling, so that ``30%`` resumes a run that ``0.3`` has started.
+
+    Raises:
+        UsageError: A part is named twice, or ``parse_shares`` fails.
+
+    Examples:
+        >>> parse_split("date,test=30%")
+        {'split_by': 'date', 'validation_share': '', 'test_share': '0.3'}
+    """
+    column_parts = []  # a column's name may have commas
+    texts: dict[str, str] = {}
+    for item in text.split(","):
+        part, equals, share = map(str.strip, item.partition("="))
+        if not equals or part not in ("validation", "test"):
+            column_parts.append(item)
+        elif part in texts or not share:
+            raise UsageError(f"--split-by takes one share for {part}, such as {part}=30%, not {text!r}.")
+        else:
+            texts[part] = share
+
+    shares = parse_shares(texts.get("validation", ""), texts.get("test", ""))
+    options = {"split_by": ",".join(column_parts)}
+    for name, value in (("validation_share", shares.validation), ("test_share", shares.test)):
+        options[name] = "" if value == DEFAULT_SHARE else f"{float(value):.8f}".rstrip("0")
+    return options
+
+
+def _parse_share(part: str, text: str) -> Fraction:
     if not text:
         return DEFAULT_SHARE
 
     match = _SHARE.fullmatch(text.strip())
     share = Fraction(match[1]) / (100 if match[2] else 1) if match else Fraction(0)
     if not 0 < share < 1:
-        raise UsageError(f"{option} must be a share between 0 and 1, such as 0.3 or 30%, not {text!r}.")
+        raise UsageError(f"The {part} share must be between 0 and 1, such as 0.3 or 30%, not {text!r}.")
     return share
 
 

@@ -27,19 +27,7 @@ CHAT_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 CHAT_FILE = ".jsonl"
 CHAT_KIND = "chats"
 _BASES = ("float32", "bfloat16", "4bit")
-_NOT_FOR_CHATS = (
-    "label",
-    "schema",
-    "size",
-    "drop",
-    "class_weight",
-    "text",
-    "split_by",
-    "where",
-    "event",
-    "time",
-    "metric",
-)
+_NOT_FOR_CHATS = ("label", "schema", "size", "drop", "class_weight", "text", "split_by", "where", "event", "time")
 METRICS = (ROC_AUC.name, ACCURACY.name)
 """The values of ``metric``."""
 ALL_WEIGHTS = "all"
@@ -162,7 +150,7 @@ class TaskUri:
 
         parse_shares(self.validation_share, self.test_share)
         if self.metric not in ("", *METRICS):
-            raise UsageError(f"--metric must be {' or '.join(METRICS)}, not {self.metric!r}.")
+            raise UsageError(f"The task's metric must be {' or '.join(METRICS)}, not {self.metric!r}.")
 
         if self.kind not in ("", CHAT_KIND):
             raise UsageError(f"The kind of data can only be {CHAT_KIND}, not {self.kind!r}.")
@@ -194,6 +182,8 @@ class TaskUri:
                 raise UsageError(
                     f"JSON lines are read as chats, which take no --{option}; leave it out, or give a table."
                 )
+        if self.metric:
+            raise UsageError("Chats have no classes, so their task takes no metric; leave it out.")
         if not is_pretrained(self.model):
             raise UsageError(f"Chats need a pretrained language model; name one, such as --model {CHAT_MODEL}.")
 

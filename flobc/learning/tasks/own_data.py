@@ -177,7 +177,7 @@ class DataTask(TorchTask):
             return ChainMetric(self.options.metric or default.name, higher_is_better=True)
 
         if self.options.metric:
-            raise UsageError(f"--metric {self.options.metric} needs a label with classes; leave it out.")
+            raise UsageError(f"The metric {self.options.metric} needs a label with classes; leave it out.")
         return CONCORDANCE if has_time(encoding) else R2
 
     def keep_encoding(self, encoding: Mapping[str, Any]) -> None:

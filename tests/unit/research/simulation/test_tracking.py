@@ -95,10 +95,11 @@ def test_a_tracker_that_lacks_the_run_gets_all_rounds(earlier: Any, mlflow: Reco
     assert mlflow.get_only_run().metrics["loss"] == [(row["height"], row["loss"]) for row in result.history]
 
 
-def test_two_runs_with_one_chain_id_are_two_runs(mlflow: RecordingMLflow) -> None:
+def test_two_runs_with_one_chain_id_are_two_runs(mlflow: RecordingMLflow, capsys: pytest.CaptureFixture[str]) -> None:
     run_small(track="mlflow")
     run_small(track="mlflow")
     assert [tracked.list_steps("loss") for tracked in mlflow.runs.values()] == [[1, 2], [1, 2]]
+    assert not capsys.readouterr().out  # it is for --json
 
 
 @pytest.mark.parametrize(("error", "status"), [(ZeroDivisionError, "FAILED"), (KeyboardInterrupt, "KILLED")])
