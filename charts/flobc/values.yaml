@@ -25,8 +25,6 @@ image:
     trainer: ""
     # The image of the explorer.
     explorer: ""
-    # An image with FLoBC and the packages of `tracker.to`; "" means the trainer image.
-    tracker: ""
 
 # The total number of trainer and validator pods, which `ratio` divides; null means the sum of its two numbers.
 nodes: null
@@ -393,6 +391,8 @@ tracker:
   # Any of tensorboard, mlflow and wandb; without one, there is no pod. The training loss needs --publish-loss in
   # `chain.options`.
   to: []
+  # The complete reference of a trainer image that also has the trackers' packages; "" means `image.references.trainer`.
+  image: ""
   # The ports of the trackers' servers, to which the NetworkPolicy lets the pod connect.
   ports: [443]
   # The size of the volume for TensorBoard's files, and for the ids with which a restart continues the same runs.

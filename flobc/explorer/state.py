@@ -59,7 +59,6 @@ SHARE_COLUMNS = 50
 NUM_LATEST_ROWS = 8
 MAX_DRAWN = 400
 """A curve of test results has about this many points."""
-_MEDIAN = "validators' data, as their median"
 
 
 class Headline(NamedTuple):
@@ -110,6 +109,8 @@ class Explorer:
         title = "AUC" if genesis.metric == ROC_AUC else name[0].upper() + name[1:]
         self.curves = {"metric": (title, name), "loss": ("Loss", "mean loss")}
         """The curves of training, with title and unit."""
+        # A median of AUCs can be far from the AUC of all rows together.
+        self._validated_on = "validators' data, as their median" if genesis.metric == ROC_AUC else "validators' data"
 
         self.index = Index(genesis, directory)
         self.queries = Queries(self.index)
@@ -402,7 +403,7 @@ class Explorer:
         row = self.queries.read_block(height + 1)
         if row is None or row["metric"] is None:
             return None
-        return Headline(self.curves["metric"][0], row["metric"] / SCORE_ONE, height, _MEDIAN)
+        return Headline(self.curves["metric"][0], row["metric"] / SCORE_ONE, height, self._validated_on)
 
     def _describe_shares(self, trainers: Collection[bytes], noticed_trainers: Collection[bytes]) -> dict[str, Any]:
         """Return the template values for the grid of each trainer's share of the weight in each round.
@@ -460,7 +461,7 @@ class Explorer:
         ]
         for row in blocks:
             if name == chain_metric and row["metric"] is not None:
-                candidates.append(Headline(title, row["metric"] / SCORE_ONE, row["height"] - 1, _MEDIAN))
+                candidates.append(Headline(title, row["metric"] / SCORE_ONE, row["height"] - 1, self._validated_on))
         return max(candidates, key=lambda headline: headline.height, default=None)
 
     def _on_news(self) -> None:

@@ -1,10 +1,5 @@
 # Every extension point, and everything for a Prometheus operator.
-image:
-  registry: registry.example.org/flobc/
-  tag: 1.2.3
-  pullPolicy: Always
-  pullSecrets: [registry]
-  references: {tracker: registry.example.org/flobc/flobc-tracker:1.2.3}
+image: {registry: registry.example.org/flobc/, tag: 1.2.3, pullPolicy: Always, pullSecrets: [registry]}
 patience: 5
 monitor: accuracy
 data: {existingClaim: data-sets}
@@ -29,6 +24,7 @@ explorer: *more
 tracker:
   <<: *more
   to: [mlflow, tensorboard]
+  image: registry.example.org/flobc/flobc-trainer:1.2.3-mlflow
   ports: [5000]
   extraEnv: [{name: MLFLOW_TRACKING_URI, value: "http://mlflow.learning:5000"}]
 kafka:

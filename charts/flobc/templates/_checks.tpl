@@ -197,8 +197,8 @@
 {{- fail (printf "monitor is %s, but patience is 0, so nothing watches it; set patience, or omit monitor." $values.monitor) -}}
 {{- end -}}
 {{- with $values.tracker.to -}}
-{{- if not (or $values.image.references.tracker $values.image.references.trainer) -}}
-{{- fail (printf "tracker.to has %s, which FLoBC's own images lack; set image.references.tracker to an image with it (flobc docs tracking)." (first .)) -}}
+{{- if not (or $values.tracker.image $values.image.references.trainer) -}}
+{{- fail (printf "tracker.to has %s, which FLoBC's own images lack; set tracker.image to an image with it (flobc docs tracking)." (first .)) -}}
 {{- end -}}
 {{- if not (include "flobc.ledgerAddresses" $) -}}
 {{- fail "tracker.to needs ledgers, but ledgers.replicas is 0 and ledgers.external is empty; set one of them, or omit tracker.to." -}}

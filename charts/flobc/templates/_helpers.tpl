@@ -34,7 +34,7 @@ flobc/{{ hasKey . "volume" | ternary "party" "group" }}: {{ .name | quote }}
 {{- if get $image.references .role -}}
 {{- get $image.references .role -}}
 {{- else if eq .role "tracker" -}}
-{{- $image.references.trainer -}}
+{{- .root.Values.tracker.image | default $image.references.trainer -}}
 {{- else -}}
 {{- with $image.registry -}}{{ trimSuffix "/" . }}/{{- end -}}
 flobc-{{ .role }}:{{ $image.tag | default .root.Chart.AppVersion }}

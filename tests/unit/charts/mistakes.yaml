@@ -16,8 +16,8 @@
 - {names: trainers.extraEnv, use: FLOBC_DEVICE, values: {trainers: {extraEnv: [{name: FLOBC_DEVISE, value: cuda}]}}}
 - {names: chain.options, use: "--sync", values: {chain: {options: [--synk, ssp]}}}
 - {names: tracker.to, use: mlflow, values: {tracker: {to: [mlflw]}}}
-- {names: image.references.tracker, values: {tracker: {to: [wandb]}}}
-- {names: MLFLOW_TRACKING_URI, values: {tracker: {to: [mlflow]}, image: {references: {tracker: "mine:1"}}}}
+- {names: tracker.image, values: {tracker: {to: [wandb]}}}
+- {names: MLFLOW_TRACKING_URI, values: {tracker: {to: [mlflow], image: "mine:1"}}}
 - {names: patience, values: {monitor: accuracy}}
 # Wrong types:
 - {names: trainers.replicas, values: {trainers: {replicas: three}}}
