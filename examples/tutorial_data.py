@@ -61,7 +61,14 @@ def write_hospitals() -> str:
             for patient in patients
             if patient["unit"] == str(unit)
         ]
-        write_table(Path("hospitals", f"{hospital}.csv"), [[*MEASUREMENTS.values(), "failure"], *rows])
+        table = [[*MEASUREMENTS.values(), "failure"], *rows]
+        if hospital == "Munich":
+            write_workbook(Path("hospitals", f"{hospital}.xlsx"), table)
+        elif hospital == "Barcelona":
+            european = [[cell.replace(".", ",") for cell in row] for row in table]
+            write_table(Path("hospitals", f"{hospital}.csv"), european, delimiter=";")
+        else:
+            write_table(Path("hospitals", f"{hospital}.csv"), table)
     return f"hospitals: {len(patients)} patients of {len(HOSPITALS)} hospitals"
 
 
@@ -163,10 +170,40 @@ def unpack(package: str, folder: str) -> None:
     call("dpkg-deb", "--extract", str(next(Path(folder).glob("*.deb"))), folder)
 
 
-def write_table(path: Path, rows: Iterable[Iterable[object]]) -> None:
+def write_table(path: Path, rows: Iterable[Iterable[object]], delimiter: str = ",") -> None:
     """Write a CSV file."""
     with path.open("w", newline="", encoding="utf-8") as file:
-        csv.writer(file).writerows(rows)
+        csv.writer(file, delimiter=delimiter).writerows(rows)
+
+
+def write_workbook(path: Path, rows: Iterable[Iterable[str]]) -> None:
+    """Write words and numbers as the smallest workbook that Excel opens, so that the tutorial needs no library."""
+
+    def show(cell: str) -> str:
+        is_number = re.fullmatch(r"[\d.]+", cell)
+        return f"<c><v>{cell}</v></c>" if is_number else f'<c t="inlineStr"><is><t>{cell}</t></is></c>'
+
+    base = "http://schemas.openxmlformats.org"
+    main = f'xmlns="{base}/spreadsheetml/2006/main" xmlns:r="{base}/officeDocument/2006/relationships"'
+    link = (
+        f'<Relationships xmlns="{base}/package/2006/relationships"><Relationship Id="a" Target="{{}}" '
+        f'Type="{base}/officeDocument/2006/relationships/{{}}"/></Relationships>'
+    )
+    kind = 'ContentType="application/vnd.openxmlformats'
+    data = "".join(f"<row>{''.join(map(show, row))}</row>" for row in rows)
+    parts = {
+        "[Content_Types].xml": f'<Types xmlns="{base}/package/2006/content-types">'
+        f'<Default Extension="rels" {kind}-package.relationships+xml"/>'
+        f'<Override PartName="/xl/workbook.xml" {kind}-officedocument.spreadsheetml.sheet.main+xml"/>'
+        f'<Override PartName="/xl/worksheets/1.xml" {kind}-officedocument.spreadsheetml.worksheet+xml"/></Types>',
+        "_rels/.rels": link.format("xl/workbook.xml", "officeDocument"),
+        "xl/_rels/workbook.xml.rels": link.format("worksheets/1.xml", "worksheet"),
+        "xl/workbook.xml": f'<workbook {main}><sheets><sheet name="data" sheetId="1" r:id="a"/></sheets></workbook>',
+        "xl/worksheets/1.xml": f"<worksheet {main}><sheetData>{data}</sheetData></worksheet>",
+    }
+    with zipfile.ZipFile(path, "w") as archive:
+        for name, text in parts.items():
+            archive.writestr(name, text)
 
 
 def call(*command: str, folder: str | None = None) -> str:

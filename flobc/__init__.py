@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from flobc.learning.task_api.train_settings import TrainSettings
     from flobc.learning.tasks.predictions import Predictions
     from flobc.learning.tasks.registry import get_task
+    from flobc.learning.tasks.thresholds import Threshold
     from flobc.model_export.loaded_model import Model, load_model
     from flobc.protocol.chain_metric import ChainMetric
     from flobc.protocol.context import Context, Trainer, Update
@@ -109,6 +110,7 @@ __all__ = [
     "Suggestions",
     "Task",
     "TensorInfo",
+    "Threshold",
     "TorchTask",
     "TrainResult",
     "TrainSettings",

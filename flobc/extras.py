@@ -39,6 +39,7 @@ EXTRAS = {
     "results": ("jinja2", "scipy"),
     "flower": ("flwr",),
     "huggingface": ("transformers", "huggingface_hub", "peft", "timm"),
+    "onnx": ("onnx", "onnxscript"),
     "provenance": ("model_signing", "OpenSSL"),
     "quantization": ("bitsandbytes",),
     "s3": ("boto3", "botocore", "dateutil"),

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import numpy as np
 import torch
+from python_calamine import load_workbook
 from sklearn.impute import SimpleImputer
 from sklearn.metrics import roc_auc_score
 from sklearn.pipeline import make_pipeline
@@ -14,11 +15,18 @@ from torch.nn.functional import cross_entropy
 
 from bench.tutorials.plain_loop import WORK
 
+
+def read_rows(file: Path) -> np.ndarray:
+    if file.suffix == ".xlsx":
+        return np.array(load_workbook(file).get_sheet_by_index(0).to_python()[1:], str)
+    text = file.read_text()
+    lines = (text.replace(",", ".").replace(";", ",") if ";" in text else text).splitlines()
+    return np.loadtxt(lines, str, delimiter=",", skiprows=1)
+
+
 torch.manual_seed(0)
 train, validation, test = (torch.tensor(WORK[part]) for part in ("train", "validation", "test"))
-cells = np.concatenate(
-    [np.loadtxt(file, str, delimiter=",", skiprows=1) for file in sorted(Path("hospitals").iterdir())]
-)
+cells = np.concatenate([read_rows(file) for file in sorted(Path("hospitals").iterdir())])
 numbers = np.where(np.isin(cells[:, :-1], ["", "NA"]), "nan", cells[:, :-1]).astype(np.float32)
 encoder = make_pipeline(SimpleImputer(add_indicator=True), StandardScaler()).fit(numbers[train])
 features = torch.from_numpy(encoder.transform(numbers)).float()

@@ -56,6 +56,7 @@ def describe_model_report(report: ModelReport) -> dict[str, Any]:
         "site_table": describe_site_table(report.site_table),
         "readers": describe_readers(report.genesis, report.reconfigurations),
         "epsilon": history.epsilon,
+        "uncertified_threshold": None if report.threshold is None else asdict(report.threshold),
         "uncertified_files": list(report.uncertified),
     }
 
@@ -68,6 +69,8 @@ def show_model_report(report: ModelReport) -> Iterator[tuple[str, str]]:
     if report.head is not None:
         yield "head", report.head.hex()
     yield "model", f"height {report.height}; {show_count(report.tensors.checked, 'tensor')} with the chain's values"
+    if report.threshold is not None:
+        yield "threshold", f"{report.threshold.describe()}; the owner's choice, which the chain does not certify"
 
     if report.study is not None:
         yield from show_study(report.study, report.statuses)

@@ -5,6 +5,7 @@ import json
 import logging
 import shutil
 from collections.abc import Mapping, Sequence
+from dataclasses import asdict
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -31,7 +32,8 @@ from flobc.model_export.card import NO_TEST_SET, add_ends, build_card
 from flobc.model_export.computed_tensors import list_replacements
 from flobc.model_export.proof import hash_files, write_blocks, write_study
 from flobc.model_export.signature import sign_folder
-from flobc.model_export.weights import ABSENT, CONVERTED, describe_model
+from flobc.model_export.threshold_choice import WantedSensitivity, choose_for_model, require_two_classes
+from flobc.model_export.weights import ABSENT, CONVERTED, THRESHOLD, describe_model
 from flobc.old_formats.model_digest import has_raw_leaves
 from flobc.preparation.genesis_builder import validate_same_model
 from flobc.protocol.blocks import Block
@@ -129,6 +131,7 @@ def export_folder(
     splits: Splits | str = NO_TEST_SET,
     sites: Sequence[SiteNodes] = (),
     study_folder: Path | None = None,
+    sensitivity: WantedSensitivity | None = None,
 ) -> dict[str, Any]:
     """Write a certified model as a folder that proves itself. After an error, there is no incomplete folder.
 
@@ -145,6 +148,7 @@ def export_folder(
         splits: The data on whose test set the card reports results, or a text that says why there are none.
         sites: The sites of a run, for the card's table. A study names its own.
         study_folder: The folder of the chain's study. With it, the export proves who finished or withdrew.
+        sensitivity: What the model's threshold must find. Without it, the model has none.
 
     Returns:
         The manifest.
@@ -167,6 +171,11 @@ def export_folder(
         total, *site_rows = measure_all(workload.row_task, model, splits.test, splits.test_groups)
         shown = [total, *omit_small_sites(site_rows, workload.row_task, splits.test_groups)]
         results = withhold_rankings(shown, workload.row_task, splits.test, splits.test_groups)
+    chosen = None
+    if sensitivity is not None:
+        task = require_two_classes(None if workload is None else workload.row_task)
+        chosen = choose_for_model(task, model, sensitivity, splits.test if isinstance(splits, Splits) else None)
+        manifest |= {**describe_format(FORMAT), THRESHOLD: asdict(chosen.threshold)}
 
     with new_directory(out) as temporary_folder:
         if workload is not None and workload.exporter is not None:
@@ -179,7 +188,7 @@ def export_folder(
         # The model's library may have written its own card, which becomes a part of ours.
         card_file = temporary_folder / CARD
         library_card = card_file.read_text(encoding="utf-8") if card_file.exists() else ""
-        write_atomically(card_file, [build_card(reader, manifest, results, library_card, sites).encode()])
+        write_atomically(card_file, [build_card(reader, manifest, results, library_card, sites, chosen).encode()])
 
         write_atomically(temporary_folder / GENESIS, [encode(reader.genesis)])
         write_atomically(temporary_folder / VECTOR, [encode_model(model)])
@@ -303,6 +312,7 @@ def _build_manifest(
     leaves = "the pieces" if has_raw_leaves(reader.genesis.version) else "the BLAKE3 digests of the pieces"
     manifest: dict[str, Any] = {
         **describe_format(FORMAT),
+        "version": 1,  # only a threshold needs version 2, because earlier releases would predict without it
         **describe_model(reader.genesis, None if block is None else block.certified_header, reconfigurations),
         "how_to_check": [step.format(leaves=leaves) for step in HOW_TO_CHECK],
         "holds_frozen_tensors": holds_frozen_tensors,

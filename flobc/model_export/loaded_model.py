@@ -3,7 +3,7 @@
 import logging
 import os
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from io import IOBase
 from pathlib import Path
 from typing import Any, BinaryIO, cast
@@ -18,7 +18,8 @@ from flobc.learning.tasks.export_files import read_exported_encoding
 from flobc.learning.tasks.predictions import Predictions, Predictor, Target, join_predictions, read_target
 from flobc.learning.tasks.table_network import load_table_network
 from flobc.learning.tasks.table_predictor import TablePredictor
-from flobc.model_export.weights import describe_unchecked, require_unchanged
+from flobc.learning.tasks.thresholds import Threshold
+from flobc.model_export.weights import describe_unchecked, find_threshold, require_unchanged
 
 logger = logging.getLogger(__name__)
 
@@ -29,6 +30,8 @@ class Model:
 
     Attributes:
         classes: The names of its classes, if it has any.
+        threshold: When it predicts the event, if it was exported with ``--sensitivity``. Otherwise it predicts the most
+            probable class.
         chain: The id of the chain that certifies it, in hexadecimal. This and the next two are None for a
             ``.safetensors`` file, which has no proof.
         height: The height of its block.
@@ -38,6 +41,7 @@ class Model:
     """
 
     classes: tuple[str, ...]
+    threshold: Threshold | None
     chain: str | None
     height: int | None
     digest: str | None
@@ -116,14 +120,19 @@ def load_model(path: str | os.PathLike[str], *, chain_id: str | None = None) -> 
     manifest = require_unchanged(export, expected_chain_id)
     encoding = read_exported_encoding(export)
     target = Target("answer") if encoding["format"] == CHATS else read_target(encoding)
-    predictor = _build_predictor(export, encoding, target)
+    proved = manifest or {}
+    threshold = find_threshold(proved)
+    predictor = _build_predictor(export, encoding, replace(target, threshold=threshold))
     if manifest is None:  # only now, because the file may be no model at all
         logger.warning("%s", describe_unchecked(export))
 
-    proved = manifest or {}
-    return Model(
-        target.classes, proved.get("chain"), proved.get("height"), proved.get("model_digest"), encoding, predictor
-    )
+    origin = (proved.get("chain"), proved.get("height"), proved.get("model_digest"))
+    return Model(target.classes, threshold, *origin, encoding, predictor)
+
+
+def describe_origin(model: Model) -> dict[str, str]:
+    """Return what ties another form of a model to its chain, under the keys of the manifest."""
+    return {"chain": str(model.chain), "height": str(model.height), "model_digest": str(model.digest)}
 
 
 def _build_predictor(path: Path, encoding: Mapping[str, Any], target: Target) -> Predictor:

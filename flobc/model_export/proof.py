@@ -27,9 +27,10 @@ from flobc.host.documents import read_document, require_size
 from flobc.learning.frameworks.tensor_files import WEIGHTS, TensorReport, has_plain_header
 from flobc.learning.privacy.accountant import get_epsilon
 from flobc.learning.task_api.model_files import list_model_files
+from flobc.learning.tasks.thresholds import Threshold
 from flobc.learning.user_code.importing import REQUIREMENTS
 from flobc.model_export.signature import SIGNATURE
-from flobc.model_export.weights import RULE, breaking, build_unproven, check_weights, read_genesis
+from flobc.model_export.weights import RULE, breaking, build_unproven, check_weights, find_threshold, read_genesis
 from flobc.old_formats.layouts import decode_stored, decode_stored_genesis
 from flobc.protocol.blocks import Block, CertifiedHeader, Reconfigurations, compute_header_digest
 from flobc.protocol.certificates import find_configuration, require_quorum
@@ -81,6 +82,7 @@ class ModelReport:
         files: Which files are proven, and which are not.
         study: The study to which the sites consented, if the chain has one.
         release: The release that the manifest names. The chain says nothing about it.
+        threshold: The owner's choice of when the model predicts the event. The chain does not certify it.
     """
 
     genesis: Genesis
@@ -93,6 +95,7 @@ class ModelReport:
     files: Inventory
     study: StartedStudy | None
     release: str | None
+    threshold: Threshold | None
 
     @property
     def verdict(self) -> Verdict:
@@ -230,6 +233,7 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
         files=Inventory(),
         study=study,
         release=release,
+        threshold=find_threshold(manifest),
     )
     return replace(report, files=_build_inventory(folder, report))
 
@@ -243,6 +247,8 @@ def _build_inventory(folder: Path, report: ModelReport) -> Inventory:
 
     # Some files are proven only in part. Say for each what is not proven.
     unproven_parts = {MANIFEST: "its fields that are not in the chain"}
+    if report.threshold is not None:
+        unproven_parts[MANIFEST] += ", such as the owner's threshold"
     unproven_parts |= {
         name: "its layout, versions and local paths" for name in certified_files if name.endswith("config.json")
     }

@@ -17,10 +17,11 @@ from flobc.chain.model_folder import FORMAT, GENESIS, MANIFEST, VECTOR, is_model
 from flobc.chain.model_manifest import certify_headers, read_manifest, read_vector
 from flobc.errors import DataError, IncompleteError, UsageError, VerificationError, VersionError
 from flobc.host.documents import read_document
-from flobc.learning.data.task_uri import ENCODING, format_encoding
+from flobc.learning.data.task_uri import ENCODING, format_encoding, list_classes
 from flobc.learning.frameworks.tensor_files import TensorReport, compare_tensors
 from flobc.learning.task_api.model_files import find_other_file, list_model_files
 from flobc.learning.task_api.task import compute_tensor_digest
+from flobc.learning.tasks.thresholds import Threshold, read_threshold
 from flobc.old_formats.layouts import decode_stored_genesis
 from flobc.protocol.blocks import CertifiedHeader, Header, Reconfigurations, compute_header_digest
 from flobc.protocol.encoding import encode, tagged
@@ -31,6 +32,7 @@ from flobc.protocol.versions import find_release, read_format
 ABSENT = "absent_tensors"
 CONVERTED = "has_converted_tensors"
 """The manifest's key that says that the model's library wrote other tensors than those of the chain."""
+THRESHOLD = "threshold"
 RULE = "CHAIN-37"
 _OVERRIDING = re.compile(
     r"(?i)(base/)?((added_tokens|special_tokens_map|adapter_config|(pre)?processor_config)\.json|tokenizer.*)"
@@ -105,6 +107,7 @@ def check_weights(folder: Path, genesis: Genesis) -> Weights:
 
         _validate_claims(manifest, describe_model(genesis, head, reconfigurations))
         _validate_encoding(manifest, genesis)
+        find_threshold(manifest)
         tensors = _check_tensors(folder, genesis, manifest)
         _validate_model_files(folder, genesis, manifest)
     return Weights(manifest, head, reconfigurations, tensors)
@@ -183,6 +186,21 @@ def _validate_encoding(manifest: Mapping[str, Any], genesis: Genesis) -> None:
         data = format_encoding(manifest[ENCODING])
         if compute_tensor_digest("uint8", (len(data),), data) != agreed:
             raise DataError(f"the field {ENCODING} of {MANIFEST} differs from the chain")
+
+
+def find_threshold(manifest: Mapping[str, Any]) -> Threshold | None:
+    """Return the threshold that the owner of a folder has chosen, if there is one.
+
+    Raises:
+        DataError: It is damaged.
+    """
+    if THRESHOLD not in manifest:
+        return None
+    try:
+        classes = list_classes(manifest[ENCODING])
+    except KeyError, TypeError, AttributeError:  # a chain without an encoding does not prove this field
+        classes = []
+    return read_threshold(manifest[THRESHOLD], classes)
 
 
 def _validate_model_files(folder: Path, genesis: Genesis, manifest: Mapping[str, Any]) -> None:

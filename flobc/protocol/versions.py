@@ -17,7 +17,7 @@ PAGE_FORMAT = 4
 """Raise it when the same reports give another results page or other tables than in the last release (RESULTS-13)."""
 
 FORMATS = {
-    "flobc-model": 1,
+    "flobc-model": 2,
     "flobc-results": PAGE_FORMAT,
     "flobc-chain": 1,
     "flobc-run": 1,

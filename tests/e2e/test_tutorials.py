@@ -4,14 +4,21 @@ import ast
 import csv
 import faulthandler
 import json
+import os
 import re
 import shlex
+import signal
+import subprocess
+import sys
+from contextlib import chdir, suppress
 from dataclasses import replace
+from pathlib import Path
 
 import numpy as np
 import pytest
 
 from bench.tutorials.pages import (
+    ROOT,
     Outcome,
     execute,
     find_outcome,
@@ -21,6 +28,7 @@ from bench.tutorials.pages import (
     read_metric,
 )
 from flobc.cli.main import main
+from flobc.ops.local.free_ports import find_free_port
 from tests.support.warm_python import warm_up
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.tutorial]
@@ -78,14 +86,14 @@ def test_most_hospitals_are_better_together_and_the_report_shows_the_larger_ones
 
     # A row of the printed table ends with the loss and three metrics.
     table = find_outcome(outcomes, "flobc run --dir").output
-    printed = re.findall(r"(?m)^([A-Z]\w+\.csv)( alone)? .* (\d\.\d{4})(?: +\S+){3} *$", table)
+    printed = re.findall(r"(?m)^([A-Z]\w+\.(?:csv|xlsx))( alone)? .* (\d\.\d{4})(?: +\S+){3} *$", table)
     losses = {(site, "alone" if alone else "together"): float(loss) for site, alone, loss in printed}
     sites = {site for site, _ in losses}
     assert len(sites) == 6
     assert sum(losses[site, "together"] < losses[site, "alone"] for site in sites) >= 4
 
     results = json.loads((run.folder / "report" / "report.json").read_text())["sites"]["results"]
-    assert {row["site"] for row in results} == sites - {"Hvidovre.csv", "Munich.csv"}  # each has 4 test patients
+    assert {row["site"] for row in results} == sites - {"Hvidovre.csv", "Munich.xlsx"}  # each has 4 test patients
     picture = (run.folder / "report" / "sites.svg").read_text()
     assert all(f"{row['site']}, {row['model']}" in picture for row in results)
 
@@ -94,6 +102,41 @@ def test_most_hospitals_are_better_together_and_the_report_shows_the_larger_ones
         label: [float(row["probability yes"]) for row in rows if row["failure"] == label] for label in ("no", "yes")
     }
     assert min(risks["yes"]) > sorted(risks["no"])[len(risks["no"]) // 2]
+
+    page = (ROOT / "docs/tutorials/hospitals.md").read_text()
+    [program] = re.findall(r"(?ms)^```python\n(.*?)^```", page)
+    names = {}
+    with chdir(run.folder):
+        exec(program, names)  # it compares the risks of onnxruntime with FLoBC's
+    assert names["classes"].tolist() == names["lyon"].values.tolist() == [row["predicted failure"] for row in rows]
+
+    answers = ask_mlflow(page, run.folder)
+    assert [answer["predicted failure"] for answer in answers] == names["lyon"].values.tolist()
+    served_risks = [answer["probability yes"] for answer in answers]
+    assert served_risks == pytest.approx(names["lyon"].probabilities["yes"], abs=1e-5, rel=0)
+
+
+def ask_mlflow(page, folder):
+    """Start the page's server, which has no FLoBC but that in the model, and return its answers to the request."""
+    port = find_free_port()
+    serve, ask = (re.search(rf"(?m)^{word} .*", page)[0].replace("5001", str(port)) for word in ("uvx", "curl"))
+    environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"} | {
+        "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
+        "MLFLOW_DISABLE_TELEMETRY": "true",
+        "MLFLOW_ENV_ROOT": str(folder / "environments"),
+    }
+    with subprocess.Popen(
+        shlex.split(serve), cwd=folder, env=environment, stderr=subprocess.PIPE, text=True, start_new_session=True
+    ) as server:
+        try:
+            log = []
+            while "Uvicorn running" not in (line := server.stderr.readline()):
+                log.append(line)
+                assert line, "".join(log)
+            return json.loads(execute(f"{ask} --silent --noproxy 127.0.0.1", folder).output)["predictions"]
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(server.pid, signal.SIGKILL)
 
 
 @pytest.mark.parametrize(

@@ -115,8 +115,10 @@ def test_a_later_release_takes_over_one_site_after_another(files, tmp_path):
 def test_a_later_format_is_unknown_and_names_its_release(files, name, command):
     """CHAIN-40."""
     keys = json.loads((files / name).read_text())
-    assert (keys["version"], keys["release"]) == (FORMATS[keys["format"]], __version__)
-    with changed(files / name, set_keys(version=keys["version"] + 1, release="99.1.0", more=1)):
+    newest = FORMATS[keys["format"]]
+    # Only a model with a threshold has version 2, so that earlier releases can still open the others.
+    assert (keys["version"], keys["release"]) == (1 if keys["format"] == "flobc-model" else newest, __version__)
+    with changed(files / name, set_keys(version=newest + 1, release="99.1.0", more=1)):
         printed = flobc(*command.split(), code=6)
     assert "is unknown and needs FLoBC 99.1.0 or later" in printed
     assert "damaged" not in printed

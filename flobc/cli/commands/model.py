@@ -5,6 +5,7 @@ import tempfile
 from collections import deque
 from collections.abc import Mapping, Sequence
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -13,7 +14,7 @@ from flobc.analysis.site_table import read_block_measurements
 from flobc.chain.best_model import describe_best, find_only_best, list_better_tested
 from flobc.chain.certified_models import read_model
 from flobc.chain.genesis_file import require_chain_id
-from flobc.chain.model_folder import BLOCKS, MANIFEST, PAGE, is_exported_model
+from flobc.chain.model_folder import BLOCKS, CARD, MANIFEST, PAGE, is_exported_model
 from flobc.chain.named_code import require_named_task
 from flobc.chain.offchain_metadata import load_sites
 from flobc.chain.readers import ChainReader
@@ -34,20 +35,23 @@ from flobc.cli.shared_options import (
     timeout_option,
 )
 from flobc.config.directories import get_data_directory
-from flobc.config.value_types import ValueType, whole
+from flobc.config.value_types import ValueType, number, whole
 from flobc.errors import DataError, TransientError, UsageError
 from flobc.host.documents import read_document
 from flobc.learning.data.task_uri import PREFIX, parse_data_name
 from flobc.learning.learners.port import DataPlan, Learners, Workload, measure_site
 from flobc.learning.learners.shards import Shards
-from flobc.learning.task_api.calls import get_encoding, has_encoding
+from flobc.learning.task_api.calls import can_read_files, get_encoding, has_encoding
 from flobc.learning.task_api.model_files import CONSTANT_PREFIX
-from flobc.learning.task_api.task import DataSource, Splits, Vector
+from flobc.learning.task_api.split_overlap import find_untrained
+from flobc.learning.task_api.task import DataSource, Examples, Splits, Task, Vector
 from flobc.learning.tasks.registry import get_agreed_workload
 from flobc.model_export.card import NO_TEST_SET
 from flobc.model_export.export import export_folder, export_model
 from flobc.model_export.proof import read_folder_blocks
-from flobc.model_export.weights import describe_unchecked, require_unchanged
+from flobc.model_export.served_forms import ServedForms
+from flobc.model_export.threshold_choice import WantedSensitivity, require_two_classes
+from flobc.model_export.weights import describe_unchecked, find_threshold, require_unchanged
 from flobc.ops.polling import wait_until
 from flobc.preparation.data_shards import find_source
 from flobc.preparation.export_check import require_no_persons
@@ -63,6 +67,7 @@ if TYPE_CHECKING:
     from flobc.learning.tasks.training_overlap import Training
 
 Height = int | Literal["best"] | None
+_SHARE = replace(number(0, 1, above=True), metavar="SHARE")
 _HEIGHT_NUMBER = whole(0)
 _HEIGHT = ValueType(
     "H", f"{_HEIGHT_NUMBER.expected}, or best", lambda text: text if text == "best" else _HEIGHT_NUMBER.parse(text)
@@ -77,6 +82,17 @@ _HEIGHT = ValueType(
 @reader_options
 @chain_id_option
 @option("--sign", FILE, "sign the folder with this EC key (PEM), for model_signing verify")
+@bundle(
+    "forms",
+    ServedForms,
+    ("onnx", "mlflow"),
+    flag("--onnx", "also write OUT.onnx, which has the encoding inside"),
+    flag("--mlflow", "also write OUT-mlflow, an MLflow model"),
+)
+@option("--sensitivity", _SHARE, "choose a threshold that finds this share of the events in the validation data")
+@option(
+    "--validation-data", PATH, "labelled data for --sensitivity that has not trained the model (default: the run's)"
+)
 @force_option
 @flag("--reveal-persons", "export the model even if its encoding has values of fewer than 5 persons")
 @bundle(
@@ -96,6 +112,9 @@ def export(
     secrets: Path | None,
     chain_id: bytes | None,
     sign: Path | None,
+    forms: ServedForms,
+    sensitivity: float | None,
+    validation_data: Path | None,
     force: bool,
     reveal_persons: bool,
     console: Console,
@@ -108,8 +127,11 @@ def export(
     """
     check_parent_folder(out)
     is_single_file = bool(out.suffix)
-    if is_single_file and sign:
-        raise UsageError(f"--sign writes a folder, but --out {out.name} names a file; leave out its extension.")
+    for_folders = {"--sign": sign, "--onnx": forms.onnx, "--mlflow": forms.mlflow, "--sensitivity": sensitivity}
+    if is_single_file and (name := next(filter(for_folders.get, for_folders), None)):
+        raise UsageError(f"{name} writes a folder, but --out {out.name} names a file; leave out its extension.")
+    if validation_data and not sensitivity:
+        raise UsageError("--validation-data only serves to choose a threshold; add --sensitivity.")
 
     if wait_s:  # 0 without --wait
         wait_for_block(location, None if height == "best" else height, wait_s, console)
@@ -133,6 +155,11 @@ def export(
     if is_single_file:
         manifest = export_model(reader, out, model_height, force=force, workload=workload, encoding=encoding)
     else:
+        task = None if workload is None else workload.row_task
+        forms.validate(out, get_encoding(task))
+        wanted = None
+        if sensitivity:
+            wanted = WantedSensitivity(sensitivity, _read_validation(task, splits, validation_data, location.path))
         manifest = export_folder(
             reader,
             out,
@@ -142,11 +169,33 @@ def export(
             splits=splits,
             sites=load_sites(location.path),
             study_folder=location.find_study_folder(),
+            sensitivity=wanted,
         )
+        forms.write(out)
 
     size = sum(file.stat().st_size for file in ([out] if is_single_file else out.iterdir()))
-    fields = (("written", out), ("height", manifest["height"]), ("bytes", size))
-    console.answer({"out": str(out), **manifest}, fields)
+    beside = {name: str(path) for name, path in forms.list_paths(out).items()}
+    fields = [("written", out), ("height", manifest["height"]), ("bytes", size), *beside.items()]
+    if threshold := find_threshold(manifest):
+        fields.append(("threshold", f"{threshold.describe()}; {out / CARD} says what it finds"))
+    console.answer({"out": str(out), **beside, **manifest}, fields)
+
+
+def _read_validation(task: Task | None, splits: Splits | str, path: Path | None, root: Path | None) -> Examples:
+    """Return the examples on which a threshold is chosen: those of the user's ``path``, or else the run's."""
+    task = require_two_classes(task)
+    if path is None or not can_read_files(task):
+        if isinstance(splits, str):
+            raise UsageError("The chain's validation data is not here; name labelled data with --validation-data.")
+        return splits.validation
+
+    examples = task.read_examples(read_source(root) or DataSource(get_data_directory()), path)
+    if not isinstance(splits, str) and len(find_untrained(Splits(splits.train, examples, examples))) < len(examples):
+        raise UsageError(
+            f"Examples of {path.name} have trained the model, which would promise too high a sensitivity; name other "
+            "data, or leave out --validation-data."
+        )
+    return examples
 
 
 def _require_no_persons(
@@ -336,9 +385,9 @@ def evaluate(
     if root is not None and is_exported_model(root):
         if data is None or height is not None or task_name:
             raise UsageError(f"{root.name} is one exported model, so it needs --data and takes no --height or --task.")
-        is_checked = require_unchanged(root) is not None
-        results = evaluate_export(root, data, partition_by or "", _read_training(root))
-        if not is_checked:
+        manifest = require_unchanged(root)
+        results = evaluate_export(root, data, partition_by or "", _read_training(root), find_threshold(manifest or {}))
+        if manifest is None:
             console.warn(describe_unchecked(root))
         print_results(results.rows, results.notes, console, results.test_rows)
         return

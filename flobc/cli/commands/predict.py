@@ -38,7 +38,11 @@ def predict(model_file: Path, file: str, out: Path | None, console: Console) -> 
     columns, a folder of such tables, images, or - for standard input. A chat model answers each line of a .jsonl file.
     """
     require_unused(out)
-    blocks = load_model(model_file).stream(sys.stdin.buffer if file == "-" else file)
+    model = load_model(model_file)
+    if model.threshold is not None:
+        console.say(f"The model predicts {model.threshold.describe()}.")
+
+    blocks = model.stream(sys.stdin.buffer if file == "-" else file)
     if console.json:
         _print_json(blocks)
     elif out is None:

@@ -18,12 +18,15 @@ from flobc.learning.data.schema_checks import compare_with_schema, describe_susp
 from flobc.learning.data.site_results import measure_all
 from flobc.learning.data.table_encoding import FORMAT, drop_unlabelled, read_encoding
 from flobc.learning.data.table_loading import shuffle_for_survival
+from flobc.learning.data.task_uri import list_classes
 from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.task_api.task import Examples, Splits, concatenate
 from flobc.learning.tasks.chat_tuning import ExportedChatModel
 from flobc.learning.tasks.export_files import read_exported_encoding
 from flobc.learning.tasks.exported_model import ExportedModel
 from flobc.learning.tasks.own_data import choose_metrics, choose_objective
+from flobc.learning.tasks.predictions import compute_probabilities
+from flobc.learning.tasks.thresholds import Threshold
 from flobc.learning.tasks.training_overlap import Training, find_overlap
 
 logger = logging.getLogger(__name__)
@@ -44,7 +47,9 @@ class Results:
     test_rows: list[dict[str, Any]]
 
 
-def evaluate_export(model: Path, data: Path, site_column: str = "", training: Training | None = None) -> Results:
+def evaluate_export(
+    model: Path, data: Path, site_column: str = "", training: Training | None = None, threshold: Threshold | None = None
+) -> Results:
     """Measure an exported model on all examples of some data. The loss has no class weights.
 
     Args:
@@ -52,6 +57,7 @@ def evaluate_export(model: Path, data: Path, site_column: str = "", training: Tr
         data: A table, chats, a folder of such files, or a folder with images by class. Each file of a folder is a site.
         site_column: The column whose values are the sites instead.
         training: What is known of the model's training. Data that is recognised from it is logged as a warning.
+        threshold: The model's threshold. A note says what it finds.
 
     Returns:
         The metrics of all examples and of each site.
@@ -79,6 +85,13 @@ def evaluate_export(model: Path, data: Path, site_column: str = "", training: Tr
         metrics=metrics,
     )
     vector = task.initial_vector(seed=0)
+    if threshold is not None:
+        event = list_classes(exported_model.encoding).index(threshold.event)
+        risks = compute_probabilities(np.asarray(scored_examples.features))[:, event]
+        found = threshold.describe_results(risks, scored_examples.labels == event)
+        notes.append(
+            f"with the threshold {threshold.probability}: {found}; accuracy is that of the more probable class"
+        )
 
     overlap = find_overlap(exported_model, training, data)
     for warning in overlap.list_warnings():

@@ -10,6 +10,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.learning.data.task_uri import has_time, list_classes
+from flobc.learning.tasks.thresholds import Threshold
 
 STANDARD_INPUT = "standard input"
 
@@ -70,6 +71,7 @@ class Target:
         mean: What is added to a predicted number, after it is multiplied by ``scale``.
         scale: The standard deviation of the label in the training data.
         is_hazard: Whether the output is the logarithm of a relative hazard.
+        threshold: When one of two classes is predicted. Without it, the most probable class is.
     """
 
     name: str
@@ -77,18 +79,29 @@ class Target:
     mean: float = 0.0
     scale: float = 1.0
     is_hazard: bool = False
+    threshold: Threshold | None = None
 
     def decode(self, outputs: npt.NDArray[np.float32], inputs: Mapping[str, Sequence[str]] = {}) -> Predictions:
         """Return the predictions for outputs of shape (N, outputs)."""
         scores = outputs.astype(np.float64)
         if not self.classes:
             numbers = np.exp(scores) if self.is_hazard else scores * self.scale + self.mean
-            return Predictions(self.name, numbers[:, 0] if numbers.shape[1] == 1 else numbers, {}, inputs)
+            return Predictions(self.name, numbers[:, 0], {}, inputs)
 
-        shares = np.exp(scores - scores.max(1, keepdims=True))
-        shares /= shares.sum(1, keepdims=True)
-        values = np.array(self.classes, object)[scores.argmax(1)]
-        return Predictions(self.name, values, dict(zip(self.classes, shares.T, strict=True)), inputs)
+        shares = dict(zip(self.classes, compute_probabilities(scores).T, strict=True))
+        places = scores.argmax(1)
+        if self.threshold is not None:
+            event = self.classes.index(self.threshold.event)
+            places = np.where(shares[self.threshold.event] >= self.threshold.probability, event, 1 - event)
+        return Predictions(self.name, np.array(self.classes, object)[places], shares, inputs)
+
+
+def compute_probabilities(logits: npt.NDArray[Any]) -> npt.NDArray[np.float64]:
+    """Return the softmax of each row of shape (N, classes)."""
+    scores = np.asarray(logits, np.float64)
+    shares = np.exp(scores - scores.max(1, keepdims=True))
+    probabilities: npt.NDArray[np.float64] = shares / shares.sum(1, keepdims=True)
+    return probabilities
 
 
 def read_target(encoding: Mapping[str, Any]) -> Target:

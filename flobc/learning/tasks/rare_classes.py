@@ -142,7 +142,8 @@ def describe_missed_classes(
     if is_private:
         advice += ", a larger --dp-epsilon"
 
-    return [
-        f"The model {problem}. Try {advice} or more --rounds, or choose your own threshold for the probabilities "
-        "that flobc model predict gives."
-    ]
+    if len(classes) == 2:
+        threshold = "give it your own threshold with flobc model export --sensitivity"
+    else:
+        threshold = "choose your own threshold for the probabilities that flobc model predict gives"
+    return [f"The model {problem}. Try {advice} or more --rounds, or {threshold}."]
