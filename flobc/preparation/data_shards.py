@@ -32,6 +32,7 @@ from flobc.learning.learners.port import Learner, Learners, Workload
 from flobc.learning.learners.shards import LazyShards, Shards, get_groups
 from flobc.learning.task_api.calls import can_read_files
 from flobc.learning.task_api.common_examples import CommonExamples, build_common_examples, has_classes
+from flobc.learning.task_api.results import require_kind
 from flobc.learning.task_api.small_shards import describe_small_shards
 from flobc.learning.task_api.task import DataSource, Examples, Indices, Splits, Task
 from flobc.learning.task_api.validation_budget import describe_sample, get_sample_size
@@ -291,7 +292,7 @@ def _load_pool(origin: str, settings: ResolvedSettings, task: Task, splits: Spli
 
 
 def _load_splits(task: Task, directory: Path | None, seed: int) -> Splits:
-    return task.load(find_source(directory, seed))
+    return require_kind(task.load(find_source(directory, seed)), Splits, "load")
 
 
 def find_source(directory: Path | None, seed: int) -> DataSource:

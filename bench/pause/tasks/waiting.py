@@ -1,5 +1,6 @@
 """Large vectors whose training is a wait, so that a round shows only the cost of the system."""
 
+import functools
 import os
 import time
 from pathlib import Path
@@ -14,6 +15,7 @@ IS_TRAINER = "FLOBC_LEDGERS" in os.environ
 class WaitingTask(TrivialTask):
     """Logs when each training of a trainer begins and ends."""
 
+    @functools.wraps(TrivialTask.train)  # so that it gets no copy of the model, like a TorchTask
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
         started_s = time.time()
         result = super().train(vector, examples, settings, seed)

@@ -4,6 +4,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from math import nan
 from typing import Any, TypeIs, override
 
+import numpy as np
+
 from flobc.errors import MachineError, UsageError
 from flobc.learning.learners.port import DataPlan, Learner, Learners, OwnNode, Trained, TrainJob, Workload
 from flobc.learning.learners.shards import Shards
@@ -28,6 +30,7 @@ from flobc.learning.task_api.capabilities import (
     has_members,
     validate_capabilities,
 )
+from flobc.learning.task_api.results import convert_model, convert_vector, require_kind
 from flobc.learning.task_api.shuffled_labels import compare_with_shuffled_labels
 from flobc.learning.task_api.task import (
     DataSource,
@@ -64,6 +67,8 @@ class TaskWorkload(Workload):
     """Serves ``task``, which is a pure function of a vector and examples."""
 
     def __init__(self, task: Task) -> None:
+        if isinstance(task, type):
+            raise UsageError(f"{task.__name__} is a class; give an object of it, such as {task.__name__}().")
         validate_capabilities(task)
         self.task = task
         self.name = task.name
@@ -85,7 +90,10 @@ class TaskWorkload(Workload):
 
     @override
     def initial_vector(self, seed: int) -> Vector:
-        return self.task.initial_vector(seed)
+        vector = convert_vector(self.task.initial_vector(seed), self.model_info().size, "initial_vector")
+        if not np.isfinite([vector.min(initial=0), vector.max(initial=0)]).all():
+            raise UsageError(f"The untrained model of {self.name} has numbers that are not finite; check its weights.")
+        return vector
 
     @override
     def open(self, plan: DataPlan) -> Learners:
@@ -125,7 +133,7 @@ class TaskWorkload(Workload):
                 return super().train(learners, [job._replace(settings=settings) for job in jobs])
 
             trainers = [learner for learner in learners if isinstance(learner, TaskLearner)]
-            starts = [job.start for job in jobs]
+            starts = [_lend(job.start, task.train_many) for job in jobs]
             shards = [trainer.examples for trainer in trainers]
             seeds = [job.seed for job in jobs]
             with secret_defaults(seeds[0]) as seeded_libraries:
@@ -138,13 +146,15 @@ class TaskWorkload(Workload):
             )
         if len(results) != len(jobs):
             raise UsageError(f"{self.name} trained {len(results)} models instead of {len(jobs)}; fix its train_many.")
-        return [trainer.describe(result) for trainer, result in zip(trainers, results, strict=True)]
+        return [trainer.describe(job, result) for trainer, job, result in zip(trainers, jobs, results, strict=True)]
 
     @override
     def suggest_settings(self, trainers: int) -> Suggestions:
         for warning in calls.describe_lost_capabilities(self.task):  # every way into a training asks for these
             warn_once(warning)
-        return self.task.suggest_settings(trainers) if has_capability(self.task, SuggestingTask) else Suggestions()
+        if not has_capability(self.task, SuggestingTask):
+            return Suggestions()
+        return require_kind(self.task.suggest_settings(trainers), Suggestions, "suggest_settings")
 
     @override
     def get_chain_metric(self) -> ChainMetric | None:
@@ -197,23 +207,34 @@ class TaskLearner(Learner):
     def with_examples(self, examples: Examples) -> Learner:
         return TaskLearner(self.workload, examples)
 
-    def describe(self, result: TrainResult, state: bytes = b"") -> Trained:
+    def describe(self, job: TrainJob, result: object, state: object = b"") -> Trained:
         """Return the result of a training on these examples. Only the task knows the size of a partition."""
+        result = require_kind(result, TrainResult, "train")
         examples = max(1, result.examples) if self.rows is None else len(self.rows)
-        return Trained(result.vector, examples, result.loss, result.steps, state)
+        model = convert_model(result.vector, len(job.start), "train")
+        return Trained(
+            model, examples, result.loss, result.steps, require_kind(state, bytes, "train_with_state, as its state,")
+        )
 
     @override
     def train(self, job: TrainJob) -> Trained:
-        arguments = (job.start, self.examples, job.settings, job.seed)
         if calls.is_stateful(self._task):
-            return self.describe(*self.workload.call(self._task.train_with_state, *arguments, job.state))
-        return self.describe(self.workload.call(self._task.train, *arguments))
+            pair = self._call_training(self._task.train_with_state, job, job.state)
+            return self.describe(job, *require_kind(pair, tuple, "train_with_state"))
+        return self.describe(job, self._call_training(self._task.train, job))
 
     @override
     def fit(self, model: Model, settings: TrainSettings, seed: int) -> Model:
-        if calls.has_train_many(self._task):  # as the trainers do
-            return self.workload.call(self._task.train_many, [model], [self.examples], settings, [seed])[0].vector
-        return self.workload.call(self._task.train, model, self.examples, settings, seed).vector
+        job = TrainJob(model, settings, seed)
+        if not calls.has_train_many(self._task):
+            return self.describe(job, self._call_training(self._task.train, job)).model
+
+        train_many = self._task.train_many  # as the trainers do
+        (result,) = self.workload.call(train_many, [_lend(model, train_many)], [self.examples], settings, [seed])
+        return self.describe(job, result).model
+
+    def _call_training(self, method: Callable[..., object], job: TrainJob, *state: bytes) -> object:
+        return self.workload.call(method, _lend(job.start, method), self.examples, job.settings, job.seed, *state)
 
     @override
     def train_privately(self, job: TrainJob, mechanism: Mechanism, secret: bytes) -> Trained:
@@ -223,7 +244,7 @@ class TaskLearner(Learner):
 
     @override
     def evaluate(self, model: Model) -> Evaluation:
-        return self.workload.call(self._task.evaluate, model, self.examples)
+        return self.workload.call(calls.evaluate, self._task, model, self.examples)
 
     @override
     def evaluate_with_metric(self, model: Model, name: str) -> tuple[Evaluation, float]:
@@ -259,6 +280,11 @@ class _LazyLearners(Sequence[Learner]):
 
     def __getitem__(self, index: int) -> Learner:  # type: ignore[override]
         return TaskLearner(self._workload, self._shards[index])
+
+
+def _lend(model: Model, method: object) -> Model:
+    """Return a model for a training. A user's method gets a copy, since ``vector -= ...`` would change the chain's."""
+    return model if calls.is_shipped(method) else read_vector(model).copy()
 
 
 def _list_partitions(examples: Examples) -> list[Examples]:

@@ -22,6 +22,7 @@ from typing import Protocol
 import numpy as np
 
 from flobc.errors import UsageError
+from flobc.learning.task_api.calls import is_replaced
 from flobc.learning.task_api.capabilities import GradientTask, has_capability, has_members
 from flobc.learning.task_api.stopping import should_stop
 from flobc.learning.task_api.task import Examples, Task, Vector
@@ -74,6 +75,11 @@ def require_gradients(task: Task) -> None:
             )
 
     get_gradient_task(task).require_gradients()
+    if is_replaced(task, "train", "train_many"):  # by a wrapper, of which the wrapped task knows nothing
+        raise UsageError(
+            f"{task.name} cannot train with differential privacy, which would skip its own train; remove that method, "
+            "or train without privacy."
+        )
 
 
 def get_gradient_task(task: Task) -> GradientTask:
@@ -131,6 +137,11 @@ def sum_clipped(task: GradientTask, vector: Vector, examples: Examples, clip: fl
     gradient_sum = np.zeros(len(vector), np.int64)
     num_summed = 0
     for gradients in task.iterate_gradients(vector, examples):
+        if np.shape(gradients)[1:] != vector.shape:  # the kernel checks no bounds
+            raise UsageError(
+                f"The task's iterate_gradients gave an array of shape {np.shape(gradients)}; give a row of "
+                f"{len(vector)} numbers for each example."
+            )
         add_clipped(np.ascontiguousarray(gradients), STEPS / clip, gradient_sum)
         num_summed += len(gradients)
         if should_stop(num_summed):

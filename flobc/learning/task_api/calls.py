@@ -15,27 +15,35 @@ from flobc.learning.task_api.capabilities import (
     StatefulTask,
     has_capability,
 )
+from flobc.learning.task_api.results import convert_metrics, require_kind
 from flobc.learning.task_api.task import Evaluation, Examples, Outcomes, Task, Vector
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
 
 
-def is_replaced(kind: type, single: str, many: str) -> bool:
-    """Return whether a subclass replaces the method ``single``, but inherits ``many``.
+def is_replaced(task: object, single: str, many: str) -> bool:
+    """Return whether a subclass, a wrapper or an attribute replaces the method ``single``, but not ``many``.
 
     The inherited ``many`` does the same work in another way, and would ignore the replacement.
 
     Args:
-        kind: The task's class.
+        task: Any task.
         single: The name of a basic method, such as ``train``.
         many: The name of a method that must agree with it, such as ``train_many``.
     """
-    # Look for the most derived class that defines one of the two methods.
-    for base in kind.__mro__:
-        if many in vars(base):
+    for owner in (task, *type(task).__mro__):  # in the order in which Python looks for a method
+        names = getattr(owner, "__dict__", ())
+        if many in names:
             return False
-        if single in vars(base):
-            break
-    return hasattr(kind, many)
+        if single in names:
+            return hasattr(task, many)
+
+    wrapped = getattr(getattr(task, single, None), "__self__", task)
+    return wrapped is not task and is_replaced(wrapped, single, many)
+
+
+def is_shipped(method: object) -> bool:
+    """Return whether a method is FLoBC's own, and not a user's."""
+    return str(getattr(method, "__module__", "")).startswith("flobc.")
 
 
 _TAKING_MODELS = ("train", "train_many", "evaluate", "evaluate_many", "evaluate_with_metric", "judge_many", "measure")
@@ -57,10 +65,14 @@ _LOST_BY_REPLACING = {
 def describe_lost_capabilities(task: Task) -> list[str]:
     """Return a warning for each basic method that a user's subclass replaces, if that turns inherited methods off."""
     warnings = []
+    if is_replaced(task, "train", "train_with_state") and not is_shipped(task.train):
+        warnings.append(
+            f"The task {task.name} replaces train, which only its validators call; for its trainers, replace "
+            "train_with_state too."
+        )
     for single, dependents in _LOST_BY_REPLACING.items():
-        lost = [f"{effect} ({many})" for many, effect in dependents.items() if is_replaced(type(task), single, many)]
-        is_shipped = str(getattr(getattr(task, single), "__module__", "")).startswith("flobc.")
-        if lost and not is_shipped:  # the manual says what a shipped task can do
+        lost = [f"{effect} ({many})" for many, effect in dependents.items() if is_replaced(task, single, many)]
+        if lost and not is_shipped(getattr(task, single)):  # the manual says what a shipped task can do
             warnings.append(
                 f"The task {task.name} replaces {single}, so inherited methods that would ignore this are not used. "
                 f"Unless its class replaces them too, it loses: {'; '.join(lost)}."
@@ -70,7 +82,7 @@ def describe_lost_capabilities(task: Task) -> list[str]:
 
 def has_train_many(task: Task) -> TypeGuard[BatchedTask]:
     """Return whether ``task`` has a ``train_many`` that trains as its ``train`` does."""
-    return has_capability(task, BatchedTask) and not is_replaced(type(task), "train", "train_many")
+    return has_capability(task, BatchedTask) and not is_replaced(task, "train", "train_many")
 
 
 def takes_handles(task: Task) -> TypeGuard[PlacingTask]:
@@ -86,6 +98,11 @@ def is_stateful(task: Task) -> TypeGuard[StatefulTask]:
     return has_capability(task, StatefulTask)
 
 
+def evaluate(task: Task, vector: Vector, examples: Examples) -> Evaluation:
+    """Score a vector."""
+    return require_kind(task.evaluate(vector, examples), Evaluation, "evaluate")
+
+
 def evaluate_many(task: Task, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
     """Score each vector on the same examples, all at once if the task can do that.
 
@@ -97,9 +114,9 @@ def evaluate_many(task: Task, vectors: Sequence[Vector], examples: Examples) -> 
     Returns:
         The M evaluations, in the order of ``vectors``.
     """
-    if has_capability(task, BatchedTask) and not is_replaced(type(task), "evaluate", "evaluate_many"):
+    if has_capability(task, BatchedTask) and not is_replaced(task, "evaluate", "evaluate_many"):
         return task.evaluate_many(vectors, examples)
-    return [task.evaluate(vector, examples) for vector in vectors]
+    return [evaluate(task, vector, examples) for vector in vectors]
 
 
 def judge_many(task: Task, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
@@ -113,14 +130,14 @@ def judge_many(task: Task, vectors: Sequence[Vector], examples: Examples) -> lis
     Returns:
         The M evaluations, in the order of ``vectors``.
     """
-    if has_capability(task, JudgingTask) and not is_replaced(type(task), "evaluate", "judge_many"):
+    if has_capability(task, JudgingTask) and not is_replaced(task, "evaluate", "judge_many"):
         return task.judge_many(vectors, examples)
     return evaluate_many(task, vectors, examples)
 
 
 def get_chain_metric(task: Task) -> ChainMetric | None:
     """Return the metric for a new chain of ``task``: the accuracy, unless the task chooses another or none."""
-    if has_capability(task, ChainMetricTask) and not is_replaced(type(task), "evaluate", "evaluate_with_metric"):
+    if has_capability(task, ChainMetricTask) and not is_replaced(task, "evaluate", "evaluate_with_metric"):
         return task.get_chain_metric()
     return ACCURACY
 
@@ -137,10 +154,13 @@ def evaluate_with_metric(task: Task, vector: Vector, examples: Examples, name: s
     Returns:
         The evaluation, and the metric's value. That is NaN if the task has no such metric.
     """
-    if has_capability(task, ChainMetricTask) and not is_replaced(type(task), "evaluate", "evaluate_with_metric"):
-        return task.evaluate_with_metric(vector, examples, name)
+    if has_capability(task, ChainMetricTask) and not is_replaced(task, "evaluate", "evaluate_with_metric"):
+        evaluation, value = require_kind(
+            task.evaluate_with_metric(vector, examples, name), tuple, "evaluate_with_metric"
+        )
+        return evaluation, value
 
-    evaluation = task.evaluate(vector, examples)
+    evaluation = evaluate(task, vector, examples)
     return evaluation, evaluation.get_metric(name)
 
 
@@ -155,9 +175,9 @@ def measure(task: Task, vector: Vector, examples: Examples) -> dict[str, float]:
     Returns:
         ``loss``, and then the task's metrics by name. An accuracy of NaN is left out, because the task then has none.
     """
-    if has_capability(task, MeasuringTask) and not is_replaced(type(task), "evaluate", "measure"):
-        return dict(task.measure(vector, examples))
-    return task.evaluate(vector, examples).list_metrics()
+    if has_capability(task, MeasuringTask) and not is_replaced(task, "evaluate", "measure"):
+        return convert_metrics(task.measure(vector, examples))
+    return evaluate(task, vector, examples).list_metrics()
 
 
 def predict_outcomes(task: Task, vector: Vector, examples: Examples) -> Outcomes | None:

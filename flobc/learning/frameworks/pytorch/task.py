@@ -241,19 +241,19 @@ class TorchTask(TaskDeclaration):
 
     def list_advice(self, vector: Vector, test: Examples, *, is_private: bool = False) -> Sequence[str]:
         """Look for problems of a trained model, and of the metrics that describe it."""
-        if is_replaced(type(self), "evaluate", "list_advice") or not len(test):
+        if is_replaced(self, "evaluate", "list_advice") or not len(test):
             return compare_with_shuffled_labels(self, vector, test)
         return self.prepare_parts(test).evaluator.list_advice(vector, test)
 
     def predict_outcomes(self, vector: Vector, examples: Examples) -> Outcomes | None:
         """Predict each example's outcome. A task with the metric ``concordance_index`` predicts survival."""
-        if is_replaced(type(self), "evaluate", "predict_outcomes"):
+        if is_replaced(self, "evaluate", "predict_outcomes"):
             return None
         return self.prepare_parts(examples).evaluator.predict_outcomes(vector, examples)
 
     def segment(self, vector: Vector, examples: Examples) -> npt.NDArray[np.uint8] | None:
         """Predict the mask of the first example."""
-        if is_replaced(type(self), "evaluate", "segment") or self.get_objective().answers in (None, "numbers"):
+        if is_replaced(self, "evaluate", "segment") or self.get_objective().answers in (None, "numbers"):
             return None
         return self.prepare_parts(examples).evaluator.segment(vector, examples)
 
@@ -263,7 +263,7 @@ class TorchTask(TaskDeclaration):
         Raises:
             UsageError: The task has its own loop, or its model, loss or dataset lets examples affect each other.
         """
-        if self.has_own_loop or is_replaced(type(self), "train", "train_many"):
+        if self.has_own_loop or is_replaced(self, "train", "train_many"):
             raise UsageError(
                 f"{self.name} cannot train with differential privacy, because it has its own training loop, which does "
                 "not hide single examples. Use a plain torch module without train_model, or train without privacy."

@@ -122,7 +122,7 @@ def test_torch_draws_from_all_secret_words() -> None:
 
 class UnseededTask(NoisyTask):
     def train(self, vector, examples, settings, seed):
-        return TrainResult(np.float32([np.random.rand(), torch.rand(1).item()]), 1, 0.0)
+        return TrainResult(np.resize([np.random.rand(), torch.rand(1).item()], len(vector)), 1, 0.0)
 
 
 @pytest.mark.slow

@@ -14,6 +14,7 @@ from examples.numpy_task import task as numpy_task
 from flobc.errors import DataError, UsageError
 from flobc.learning.frameworks.pytorch.objectives import Objective
 from flobc.learning.frameworks.pytorch.task import TorchTask
+from flobc.learning.frameworks.pytorch.trainer import ModelTrainer
 from flobc.learning.frameworks.thread_limits import limit_threads
 from flobc.learning.task_api.calls import evaluate_many
 from flobc.learning.task_api.capabilities import BatchedTask, has_capability
@@ -191,7 +192,7 @@ def test_a_larger_perceptron_takes_the_steps_of_plain_sgd(
 
     wanted = train_alone(task, vectors, shards, training, counts)
     if is_stacked:
-        monkeypatch.setattr(task, "train", None)
+        monkeypatch.setattr(ModelTrainer, "train", None)
     require_alike(train_many(task, vectors, shards, training, counts), wanted)
 
 
