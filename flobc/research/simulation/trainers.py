@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from flobc.learning.frameworks.pytorch.device import uses_gpu
 from flobc.learning.learners.port import Learners
 from flobc.learning.task_api.stopping import StopSignal
 from flobc.learning.task_api.task import TrainSettings, Vector
@@ -29,9 +30,9 @@ MAX_BLOCK_FLOATS = 1 << 25
 Their updates need up to three times as much.
 """
 MAX_PASS_FLOATS = 1 << 20
-"""Largest number of values in models that are trained together.
+"""Largest number of values in models that a CPU trains together.
 
-With more values, a step would not fit into the processor's cache.
+With more values, a step would not fit into its cache. A GPU takes a whole block.
 """
 MAX_PASS_MODELS = 256
 FIRST_ENTROPY = bytes(8)
@@ -93,7 +94,8 @@ class TrainingPool:
         self._last_steps = 1
 
         model_size = max(1, engine.coding.layout.size)
-        self._pass_size = min(MAX_PASS_MODELS, max(2, MAX_PASS_FLOATS // model_size))
+        pass_floats = MAX_BLOCK_FLOATS if uses_gpu() else MAX_PASS_FLOATS
+        self._pass_size = min(MAX_PASS_MODELS, max(2, pass_floats // model_size))
         self._block_size = max(self._pass_size, MAX_BLOCK_FLOATS // model_size)
 
     def add[R](

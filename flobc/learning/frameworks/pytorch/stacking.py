@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from flobc.learning.frameworks.pytorch import device_model
 from flobc.learning.frameworks.pytorch.declaration import TaskDeclaration
+from flobc.learning.frameworks.pytorch.device import uses_gpu
 from flobc.learning.frameworks.pytorch.model_errors import explaining_errors
 from flobc.learning.frameworks.pytorch.probed_model import ProbedModel
 from flobc.learning.privacy.secret_seed import get_public_seed
@@ -27,7 +29,7 @@ if TYPE_CHECKING:
     from flobc.learning.frameworks.pytorch.vmap_training import BatchedModel
 
 _LARGEST_STACKED = 32_768
-"""With more parameters, a step of eight models at once does not fit into the cache."""
+"""With more parameters, a step of eight models at once does not fit into a CPU's cache."""
 _LARGEST_PERCEPTRON = 262_144
 """Plain SGD stores no gradients for a perceptron. Four models of this size fill a pass of the simulator."""
 _FEWEST_PERCEPTRONS = 3
@@ -60,7 +62,8 @@ def _is_plain_sgd(settings: TrainSettings) -> bool:
 
 def _is_small(info: ModelInfo) -> bool:
     """Return whether a stack of this model is faster with any optimizer."""
-    return info.total_size <= _LARGEST_STACKED
+    # A GPU waits for Python between the calls for any model that is too small to stay there.
+    return info.total_size < device_model.SMALLEST_PLACED if uses_gpu() else info.total_size <= _LARGEST_STACKED
 
 
 def allows_stack(settings: TrainSettings) -> bool:

@@ -16,6 +16,7 @@ from flobc import Examples, Splits, TorchTask, TrainSettings, build_hugging_face
 from flobc.errors import DataError, MachineError, UsageError
 from flobc.learning.frameworks.pytorch import device
 from flobc.learning.frameworks.pytorch.per_sample_gradients import clip_to_integers
+from flobc.learning.frameworks.pytorch.trainer import ModelTrainer
 from flobc.learning.privacy.dp_sgd import STEPS, add_clipped
 from flobc.research.simulation import memory_budget
 from tests.support.dialogue import build_genesis
@@ -42,6 +43,22 @@ def test_the_tests_of_gpus_pass_on_the_stand_in(tmp_path):
     environment = os.environ | build_cuda_stand_in(tmp_path)
     done = subprocess.run([*command, *files], env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.gpu
+def test_a_gpu_trains_models_in_one_pass_that_a_cpu_trains_one_by_one(monkeypatch):
+    def build():
+        return nn.Sequential(nn.Conv1d(5, 64, 2), nn.ReLU(), nn.Flatten(), nn.Linear(128, 512), nn.Linear(512, 2))
+
+    assert not build_task(build).prefers_many(EXAMPLES)
+    device.set_device("cuda")
+    task = build_task(build)
+    vectors = [task.initial_vector(seed) for seed in range(3)]
+    expected = [task.train(vector, EXAMPLES, SETTINGS, seed).vector for seed, vector in enumerate(vectors)]
+
+    monkeypatch.setattr(ModelTrainer, "train", None)
+    found = task.train_many(vectors, [EXAMPLES] * 3, SETTINGS, range(3))
+    np.testing.assert_allclose([each.vector for each in found], expected, atol=1e-3)
 
 
 class Recurrent(nn.Module):
