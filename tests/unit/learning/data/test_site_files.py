@@ -15,7 +15,6 @@ from flobc.errors import DataError
 from flobc.learning.data.column_encoding import Column, has_usual_codes, read_numbers
 from flobc.learning.data.column_statistics import compute_statistics, merge_statistics
 from flobc.learning.data.data_files import read_tables
-from flobc.learning.data.guess_checks import require_no_questions
 from flobc.learning.data.loaded_data import DataOptions
 from flobc.learning.data.loader import load_own
 from flobc.learning.data.table_encoding import read_encoding
@@ -236,7 +235,7 @@ def test_dates_without_a_century_are_not_taken_for_ids(tmp_path):
     rows = [[date(2021, 1, 1) + timedelta(row % 270), row % 7 + 0.5, row % 2] for row in range(300)]
     path = write_text(tmp_path / "own.csv", [["seen", "x", "y"], *rows], dates="%m/%d/%y")
     with pytest.raises(DataError, match=r"'seen'.*01/\d\d/21"):
-        require_no_questions(load_own(path, DataOptions("y")).questions)
+        load_own(path, DataOptions("y"))
 
 
 def test_a_workbook_has_numbers_beside_texts(tmp_path):
