@@ -29,7 +29,9 @@ from torch.nn.parameter import is_lazy
 from flobc.errors import FlobcError, UsageError, describe_origin
 from flobc.host.process_memory import release_freed_memory
 from flobc.learning.frameworks.hub_kernels import disable_hub_kernels
+from flobc.learning.frameworks.pytorch import device_model
 from flobc.learning.frameworks.pytorch.determinism import AnyGenerator, own_randomness
+from flobc.learning.frameworks.pytorch.device import uses_gpu
 from flobc.learning.frameworks.pytorch.placement import get_local, list_sharded, place_module, validate_single_rank
 from flobc.learning.frameworks.pytorch.running_statistics import list_statistics
 from flobc.learning.frameworks.thread_limits import limited_threads
@@ -72,19 +74,26 @@ class ModelFactory:
         self._template: nn.Module | None = None  # the module of seed 0; copies share its frozen parameters
         self._may_share: bool | None = None  # unknown until a module was built
         self._has_large_frozen_base = False
+        self._original: nn.Module | None = None  # the module of seed 0 on the host, until a GPU has its replica
+        self._keeps_original = True
 
     def build(self, seed: int, dry_run: DryRun | None = None) -> nn.Module:
         """Return a module whose initial values come from ``seed``. The caller must not write to its frozen parameters.
 
         If the model has a large frozen base, the module of seed 0 is built once and kept as a template. Later calls
-        with the seed 0 return copies that share its frozen parameters. In all other cases this calls
-        :meth:`build_anew`.
+        with the seed 0 return copies that share its frozen parameters. Another large model that will train on a GPU is
+        copied whole, because initialising it takes seconds. In all other cases this calls :meth:`build_anew`.
         """
+        if seed == 0 and self._original is not None:
+            return copy.deepcopy(self._original)
+
         template = self._template
         if seed != 0 or template is None:
             module = self.build_anew(seed, dry_run, shares=bool(self._may_share))
             if self._may_share is None:
                 self._may_share = self._has_large_frozen_base and _can_share_frozen_base(module)
+            if seed == 0 and self._keeps_original and not self._has_large_frozen_base and _waits_for_gpu(module):
+                self._original = _copy_if_safe(module, copy.deepcopy)
             if seed != 0 or not self._may_share:
                 return module
             template = place_module(module)
@@ -92,6 +101,11 @@ class ModelFactory:
 
         module_copy: nn.Module = copy_sharing_frozen(template)
         return module_copy
+
+    def drop_original(self) -> None:
+        """Free the host's copy of a model that trains on a GPU, and keep none again."""
+        self._original = None
+        self._keeps_original = False
 
     def release(self) -> None:
         """Drop the template module, and free its frozen base unless other modules still use it."""
@@ -230,14 +244,24 @@ def _can_share_frozen_base(module: nn.Module) -> bool:
     if 2 * num_trained >= num_total:
         # The template's own trained weights would take more memory than sharing the frozen ones saves.
         return False
-    if list_sharded(module) or ModuleState(module, module.parameters()).has_bound_closure():
-        return False
+    return _copy_if_safe(module, copy_sharing_frozen) is not None
 
+
+def _copy_if_safe(module: nn.Module, make_copy: Callable[[nn.Module], nn.Module]) -> nn.Module | None:
+    """Return a copy that is independent of the module, or None if the builder must be called for each."""
+    if list_sharded(module) or ModuleState(module, module.parameters()).has_bound_closure():
+        return None
     try:
-        copy_sharing_frozen(module)
-    except Exception:  # the user's own objects may raise anything; the builder is then called for each module
-        return False
-    return True
+        return make_copy(module)
+    except Exception:  # the user's own objects may raise anything
+        return None
+
+
+def _waits_for_gpu(module: nn.Module) -> bool:
+    """Return whether a large module lies on the host, whose memory the training will not need."""
+    weights = list(module.parameters())
+    is_large = sum(map(torch.numel, weights)) >= device_model.SMALLEST_PLACED
+    return uses_gpu() and is_large and all(weight.is_cpu for weight in weights)
 
 
 def list_state(module: nn.Module) -> dict[str, Tensor]:

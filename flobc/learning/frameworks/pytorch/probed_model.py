@@ -60,6 +60,7 @@ class ModulePool:
         with self.lock:
             self._local = threading.local()
             self.frozen = {}
+            self.factory.drop_original()
             self.factory.release()
 
 
@@ -86,6 +87,7 @@ class ProbedModel:
 
     def _build_replica(self, device: torch.device) -> FlatModule:
         module = self.modules.factory.build(seed=0)
+        self.modules.factory.drop_original()
         return FlatModule(module, self.info, self.traits, self.modules.frozen.setdefault(device, {}))
 
     def open(

@@ -161,7 +161,7 @@ def test_a_round_moves_less_than_one_model_and_gives_the_model_of_the_host(monke
 
     # Scores may differ in their last bits, so they must not decide the weights here.
     on_device = train(build_task(), 2, trainers=2, validators=1, scoring="none").vector
-    monkeypatch.setattr(device_model, "SMALLEST_PLACED", 1 << 30)
+    monkeypatch.setattr(device_model, "_is_exact", lambda _: False)
     assert train(build_task(), 2, trainers=2, validators=1, scoring="none").vector.tobytes() == on_device.tobytes()
 
 
@@ -179,6 +179,15 @@ def test_a_gpu_without_room_moves_its_models_to_the_host_and_goes_on(monkeypatch
     monkeypatch.setattr(Wide, "failures", 100)
     with pytest.raises(MachineError, match=r"too little memory.*lower --micro-batch-size"):
         train(build_task(), 1, trainers=1, validators=1)
+
+
+@pytest.mark.gpu
+def test_a_large_model_is_built_once_for_each_seed():
+    seeds = []
+    task = build_task()
+    counting = TorchTask("wide", lambda: seeds.append(torch.initial_seed()) or Wide(), task.load, task.default_settings)
+    train(counting, 1, trainers=1, validators=1, scoring="none")
+    assert len(seeds) == len(set(seeds)) == 3  # of the tensors' description, the export's rehearsal and the first model
 
 
 @pytest.mark.gpu
