@@ -21,7 +21,7 @@ from flobc.chain.validator_changes import describe_departed, name_validators
 from flobc.config.run_parameters import describe_site_scores
 from flobc.errors import FlobcError, OldVersionError
 from flobc.learning.data.task_uri import has_time
-from flobc.model_export.threshold_choice import ChosenThreshold
+from flobc.learning.tasks.thresholds import Threshold
 from flobc.preparation.resolve import describe_params
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import PICO
@@ -32,6 +32,7 @@ from flobc.text.formatting import build_table, escape_markdown
 
 NO_TEST_SET = "it had no test set"
 _METADATA = re.compile(r"---\n.*?\n---\n", re.DOTALL)
+_THRESHOLD = re.compile(r"\n## Threshold\n.*?(?=\n## |\Z)", re.DOTALL)
 _HOW_TO_CHECK = (
     "To check the consents, get the federation's id from a member and run `flobc verify FOLDER --federation ID`."
 )
@@ -46,7 +47,6 @@ def build_card(
     results: Sequence[Mapping[str, Any]] | str,
     library_card: str,
     sites: Sequence[SiteNodes],
-    chosen: ChosenThreshold | None = None,
 ) -> str:
     """Return the model card in Markdown.
 
@@ -56,7 +56,6 @@ def build_card(
         results: Rows with ``site``, ``examples`` and metrics, or the reason why there are none.
         library_card: The card that the model's library has written, or an empty text. It is kept in the new one.
         sites: The sites of a run. A study names its own.
-        chosen: The model's threshold, if it has one.
 
     Raises:
         FlobcError: The blocks from which contributions are computed are damaged or invalid.
@@ -89,8 +88,6 @@ def build_card(
 
     sections.append(library_card[text_start:])
     sections.append(_describe_outputs(manifest.get("encoding", {})))
-    if chosen is not None:
-        sections.append(_describe_threshold(chosen))
     if study is None:
         sections.append(_describe_results(results, reader.genesis))
     else:
@@ -158,13 +155,16 @@ def _describe_outputs(encoding: Mapping[str, Any]) -> str:
     return ""
 
 
-def _describe_threshold(chosen: ChosenThreshold) -> str:
-    results = "\n".join(f"- On the {name} data: {text}." for name, text in chosen.results.items())
-    return (
-        f"## Threshold\n\nThe model predicts {escape_markdown(chosen.threshold.describe())}. Its owner chose this on "
-        f"validation data, and the chain does not certify it.\n\n{results}\n\nNew data may give a lower sensitivity, "
-        "above all if the validation data had few events. Accuracies are those of the more probable class."
+def add_threshold(card: str, threshold: Threshold, results: Mapping[str, str]) -> str:
+    """Return a card with this threshold in place of an earlier one. ``results`` say what it finds in which data."""
+    items = "\n".join(f"- On the {name} data: {text}." for name, text in results.items())
+    section = (
+        f"\n## Threshold\n\nThe model predicts {escape_markdown(threshold.describe())}. Its owner chose this on "
+        f"validation data, and the chain does not certify it.\n\n{items}\n\nNew data may give a lower sensitivity, "
+        "above all if the validation data had few events. Accuracies are those of the more probable class.\n"
     )
+    before, heading, after = _THRESHOLD.sub("", card).rpartition("\n## Results\n")
+    return f"{before}{section}{heading}{after}" if heading else after + section
 
 
 def _describe_results(results: Sequence[Mapping[str, Any]] | str, genesis: Genesis) -> str:

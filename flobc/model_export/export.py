@@ -27,12 +27,12 @@ from flobc.learning.data.task_uri import ENCODING, format_encoding
 from flobc.learning.frameworks.tensor_files import compare_tensors, replace_tensors
 from flobc.learning.learners.port import Workload
 from flobc.learning.task_api.calls import get_encoding
-from flobc.learning.task_api.task import Splits, Vector
-from flobc.model_export.card import NO_TEST_SET, add_ends, build_card
+from flobc.learning.task_api.task import Examples, Splits, Vector
+from flobc.model_export.card import NO_TEST_SET, add_ends, add_threshold, build_card
 from flobc.model_export.computed_tensors import list_replacements
-from flobc.model_export.proof import hash_files, write_blocks, write_study
-from flobc.model_export.signature import sign_folder
-from flobc.model_export.threshold_choice import WantedSensitivity, choose_for_model, require_two_classes
+from flobc.model_export.proof import copy_model_files, hash_files, write_blocks, write_study
+from flobc.model_export.signature import SIGNATURE, sign_folder
+from flobc.model_export.threshold_choice import WantedSensitivity, choose_for_scores, score_data, score_run
 from flobc.model_export.weights import ABSENT, CONVERTED, THRESHOLD, describe_model
 from flobc.old_formats.model_digest import has_raw_leaves
 from flobc.preparation.genesis_builder import validate_same_model
@@ -171,11 +171,11 @@ def export_folder(
         total, *site_rows = measure_all(workload.row_task, model, splits.test, splits.test_groups)
         shown = [total, *omit_small_sites(site_rows, workload.row_task, splits.test_groups)]
         results = withhold_rankings(shown, workload.row_task, splits.test, splits.test_groups)
-    chosen = None
+    scored: dict[str, Examples] = {}
     if sensitivity is not None:
-        task = require_two_classes(None if workload is None else workload.row_task)
-        chosen = choose_for_model(task, model, sensitivity, splits.test if isinstance(splits, Splits) else None)
-        manifest |= {**describe_format(FORMAT), THRESHOLD: asdict(chosen.threshold)}
+        sensitivity.validate(manifest.get(ENCODING), has_run_data=not isinstance(results, str))
+        if sensitivity.data is None and workload and workload.row_task and isinstance(splits, Splits):
+            scored = score_run(workload.row_task, model, splits)
 
     with new_directory(out) as temporary_folder:
         if workload is not None and workload.exporter is not None:
@@ -188,7 +188,7 @@ def export_folder(
         # The model's library may have written its own card, which becomes a part of ours.
         card_file = temporary_folder / CARD
         library_card = card_file.read_text(encoding="utf-8") if card_file.exists() else ""
-        write_atomically(card_file, [build_card(reader, manifest, results, library_card, sites, chosen).encode()])
+        write_atomically(card_file, [build_card(reader, manifest, results, library_card, sites).encode()])
 
         write_atomically(temporary_folder / GENESIS, [encode(reader.genesis)])
         write_atomically(temporary_folder / VECTOR, [encode_model(model)])
@@ -204,9 +204,52 @@ def export_folder(
         _write_manifest(temporary_folder / MANIFEST, manifest)
         if study is not None and study_folder is not None:
             manifest = add_statuses(study, load_records(Status, study, study_folder), temporary_folder)
+        if sensitivity is not None:
+            manifest = _add_threshold(temporary_folder, sensitivity, scored)
         if key is not None:
             sign_folder(temporary_folder, key)
 
+    return manifest
+
+
+def copy_folder(source: Path, out: Path, *, key: Path | None, sensitivity: WantedSensitivity | None) -> dict[str, Any]:
+    """Copy a verified model's folder, and give the copy a threshold or a signature, as :func:`export_folder` does.
+
+    Returns:
+        The copy's manifest.
+
+    Raises:
+        UsageError: ``out`` is not empty or lies in ``source``, the key is invalid, or no threshold can be chosen.
+    """
+    require_new(out)
+    if out.resolve().is_relative_to(source.resolve()):
+        raise UsageError(f"{out} is inside {source}, which would then no longer verify; choose a folder beside it.")
+    manifest: dict[str, Any] = json.loads((source / MANIFEST).read_bytes())
+    if sensitivity is not None:
+        sensitivity.validate(manifest.get(ENCODING), has_run_data=False)
+
+    with new_directory(out) as temporary_folder:
+        copy_model_files(source, temporary_folder)
+        if sensitivity is not None:
+            (temporary_folder / SIGNATURE).unlink(missing_ok=True)  # it is that of the old manifest
+            manifest = _add_threshold(temporary_folder, sensitivity, {})
+        if key is not None:
+            sign_folder(temporary_folder, key)
+    return manifest
+
+
+def _add_threshold(folder: Path, wanted: WantedSensitivity, scored: Mapping[str, Examples]) -> dict[str, Any]:
+    """Choose a threshold on the user's data, or else on the ``scored`` data of the run. Return the new manifest."""
+    manifest: dict[str, Any] = json.loads((folder / MANIFEST).read_bytes())
+    scored = scored if wanted.data is None else score_data(folder, wanted.data)
+    chosen = choose_for_scores(manifest[ENCODING], wanted.share, scored)
+
+    card = folder / CARD
+    text = card.read_text(encoding="utf-8", errors="replace") if card.is_file() else ""
+    write_atomically(card, [add_threshold(text, chosen.threshold, chosen.results).encode()])
+    manifest["files"][CARD] = sha256(card.read_bytes()).hexdigest()
+    manifest |= {**describe_format(FORMAT), THRESHOLD: asdict(chosen.threshold)}
+    _write_manifest(folder / MANIFEST, manifest)
     return manifest
 
 

@@ -129,7 +129,7 @@ def _add_category(graph: _Graph, encoding: TableEncoding, column: Column, cells:
     table = Table(column.name, {column.name: texts}, [""] * len(texts), range(len(texts)))
     one_hot = encode(column, apply_schema(table, replace(encoding, columns=(column,))))
     places = {text: int(row.argmax()) for text, row in zip(texts, one_hot, strict=True) if row.any()}
-    keys = {"keys_strings": list(places), "values_int64s": list(places.values()), "default_int64": -1}
+    keys: dict[str, Any] = {"keys_strings": list(places), "values_int64s": list(places.values()), "default_int64": -1}
     return graph.add("Equal", graph.add("LabelEncoder", cells, domain="ai.onnx.ml", **keys), np.arange(column.width))
 
 

@@ -6,6 +6,7 @@ and genesis fix the tensors. The manifest is not certified, so what it says abou
 """
 
 import hashlib
+import shutil
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -175,6 +176,14 @@ def hash_files(folder: Path) -> dict[str, str]:
             with path.open("rb") as file:
                 digests[name] = hashlib.file_digest(file, "sha256").hexdigest()
     return digests
+
+
+def copy_model_files(source: Path, target: Path) -> None:
+    """Copy a model's folder without the files of other tools, such as Git's, which may hold anything."""
+    for name in list_files(source):
+        if not _is_metadata(name):
+            (target / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(source / name, target / name)
 
 
 def _is_metadata(name: str) -> bool:

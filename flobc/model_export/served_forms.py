@@ -32,8 +32,8 @@ class ServedForms:
         paths = self.list_paths(folder)
         if paths and encoding is None:
             raise UsageError(
-                f"--{min(paths)} needs a model that was trained with --data, because FLoBC must know its inputs; load "
-                "the exported tensors into your own model, and convert that."
+                f"--{min(paths)} needs a model that was trained with --data, and its encoding; name its run or its "
+                "exported folder. For a model with code, load the exported tensors into it, and convert that."
             )
         if self.onnx and is_pretrained((encoding or {}).get("model", "")):
             raise UsageError(

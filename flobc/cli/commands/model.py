@@ -1,20 +1,17 @@
 """``flobc model export`` and ``evaluate``: write a chain's model as files, and measure it."""
 
-import json
 import tempfile
-from collections import deque
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 from flobc.analysis import delivered_model
-from flobc.analysis.site_table import read_block_measurements
 from flobc.chain.best_model import describe_best, find_only_best, list_better_tested
 from flobc.chain.certified_models import read_model
 from flobc.chain.genesis_file import require_chain_id
-from flobc.chain.model_folder import BLOCKS, CARD, MANIFEST, PAGE, is_exported_model
+from flobc.chain.model_folder import CARD, PAGE, is_exported_model, is_model_folder
 from flobc.chain.named_code import require_named_task
 from flobc.chain.offchain_metadata import load_sites
 from flobc.chain.readers import ChainReader
@@ -37,34 +34,28 @@ from flobc.cli.shared_options import (
 from flobc.config.directories import get_data_directory
 from flobc.config.value_types import ValueType, number, whole
 from flobc.errors import DataError, TransientError, UsageError
-from flobc.host.documents import read_document
-from flobc.learning.data.task_uri import PREFIX, parse_data_name
 from flobc.learning.learners.port import DataPlan, Learners, Workload, measure_site
 from flobc.learning.learners.shards import Shards
-from flobc.learning.task_api.calls import can_read_files, get_encoding, has_encoding
+from flobc.learning.task_api.calls import get_encoding, has_encoding
 from flobc.learning.task_api.model_files import CONSTANT_PREFIX
-from flobc.learning.task_api.split_overlap import find_untrained
-from flobc.learning.task_api.task import DataSource, Examples, Splits, Task, Vector
+from flobc.learning.task_api.task import DataSource, Splits, Vector
+from flobc.learning.tasks.export_files import read_exported_encoding
 from flobc.learning.tasks.registry import get_agreed_workload
 from flobc.model_export.card import NO_TEST_SET
-from flobc.model_export.export import export_folder, export_model
-from flobc.model_export.proof import read_folder_blocks
+from flobc.model_export.export import copy_folder, export_folder, export_model
+from flobc.model_export.proof import verify_model
 from flobc.model_export.served_forms import ServedForms
-from flobc.model_export.threshold_choice import WantedSensitivity, require_two_classes
+from flobc.model_export.threshold_choice import WantedSensitivity
+from flobc.model_export.training_record import read_training
 from flobc.model_export.weights import describe_unchecked, find_threshold, require_unchanged
 from flobc.ops.polling import wait_until
 from flobc.preparation.data_shards import find_source
 from flobc.preparation.export_check import require_no_persons
 from flobc.preparation.genesis_builder import validate_same_model
-from flobc.preparation.held_out import find_export_parts
 from flobc.preparation.stored_encoding import find_encoding_for_export, find_test_set, restore_encoding
 from flobc.protocol.best_model import get_monitored
-from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis
 from flobc.study_proof.stored_study import read_annotations
-
-if TYPE_CHECKING:
-    from flobc.learning.tasks.training_overlap import Training
 
 Height = int | Literal["best"] | None
 _SHARE = replace(number(0, 1, above=True), metavar="SHARE")
@@ -90,9 +81,7 @@ _HEIGHT = ValueType(
     flag("--mlflow", "also write OUT-mlflow, an MLflow model"),
 )
 @option("--sensitivity", _SHARE, "choose a threshold that finds this share of the events in the validation data")
-@option(
-    "--validation-data", PATH, "labelled data for --sensitivity that has not trained the model (default: the run's)"
-)
+@option("--validation-data", PATH, "labelled data for --sensitivity (default: the run's validation data)")
 @force_option
 @flag("--reveal-persons", "export the model even if its encoding has values of fewer than 5 persons")
 @bundle(
@@ -123,7 +112,7 @@ def export(
 
     PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run). Run
     this in the task's folder, so that it finds the frozen tensors. Unless PATH is your own run or system, the
-    task's code runs only with --task.
+    task's code runs only with --task. To add a threshold, ONNX or MLflow to a model such as a study's, name its folder.
     """
     check_parent_folder(out)
     is_single_file = bool(out.suffix)
@@ -132,6 +121,18 @@ def export(
         raise UsageError(f"{name} writes a folder, but --out {out.name} names a file; leave out its extension.")
     if validation_data and not sensitivity:
         raise UsageError("--validation-data only serves to choose a threshold; add --sensitivity.")
+    wanted = WantedSensitivity(sensitivity, validation_data) if sensitivity else None
+
+    source = location.path
+    if source is not None and is_model_folder(source) and any(for_folders.values()):
+        if height is not None or task_name:
+            raise UsageError(f"{source.name} is one exported model, so it takes no --height or --task.")
+        verify_model(source, chain_id)
+        forms.validate(out, read_exported_encoding(source))
+        manifest = copy_folder(source, out, key=sign, sensitivity=wanted)
+        forms.write(out)
+        _print_export(out, manifest, forms, console)
+        return
 
     if wait_s:  # 0 without --wait
         wait_for_block(location, None if height == "best" else height, wait_s, console)
@@ -155,11 +156,7 @@ def export(
     if is_single_file:
         manifest = export_model(reader, out, model_height, force=force, workload=workload, encoding=encoding)
     else:
-        task = None if workload is None else workload.row_task
-        forms.validate(out, get_encoding(task))
-        wanted = None
-        if sensitivity:
-            wanted = WantedSensitivity(sensitivity, _read_validation(task, splits, validation_data, location.path))
+        forms.validate(out, None if workload is None else get_encoding(workload.row_task))
         manifest = export_folder(
             reader,
             out,
@@ -172,30 +169,16 @@ def export(
             sensitivity=wanted,
         )
         forms.write(out)
+    _print_export(out, manifest, forms, console)
 
-    size = sum(file.stat().st_size for file in ([out] if is_single_file else out.iterdir()))
+
+def _print_export(out: Path, manifest: Mapping[str, Any], forms: ServedForms, console: Console) -> None:
+    size = sum(file.stat().st_size for file in (out.iterdir() if out.is_dir() else [out]))
     beside = {name: str(path) for name, path in forms.list_paths(out).items()}
     fields = [("written", out), ("height", manifest["height"]), ("bytes", size), *beside.items()]
     if threshold := find_threshold(manifest):
         fields.append(("threshold", f"{threshold.describe()}; {out / CARD} says what it finds"))
     console.answer({"out": str(out), **beside, **manifest}, fields)
-
-
-def _read_validation(task: Task | None, splits: Splits | str, path: Path | None, root: Path | None) -> Examples:
-    """Return the examples on which a threshold is chosen: those of the user's ``path``, or else the run's."""
-    task = require_two_classes(task)
-    if path is None or not can_read_files(task):
-        if isinstance(splits, str):
-            raise UsageError("The chain's validation data is not here; name labelled data with --validation-data.")
-        return splits.validation
-
-    examples = task.read_examples(read_source(root) or DataSource(get_data_directory()), path)
-    if not isinstance(splits, str) and len(find_untrained(Splits(splits.train, examples, examples))) < len(examples):
-        raise UsageError(
-            f"Examples of {path.name} have trained the model, which would promise too high a sensitivity; name other "
-            "data, or leave out --validation-data."
-        )
-    return examples
 
 
 def _require_no_persons(
@@ -386,7 +369,7 @@ def evaluate(
         if data is None or height is not None or task_name:
             raise UsageError(f"{root.name} is one exported model, so it needs --data and takes no --height or --task.")
         manifest = require_unchanged(root)
-        results = evaluate_export(root, data, partition_by or "", _read_training(root), find_threshold(manifest or {}))
+        results = evaluate_export(root, data, partition_by or "", read_training(root), find_threshold(manifest or {}))
         if manifest is None:
             console.warn(describe_unchecked(root))
         print_results(results.rows, results.notes, console, results.test_rows)
@@ -473,40 +456,8 @@ def _evaluate_on_own_data(
 
         model_height = reader.height if height is None else height
         block = None if model_height == 0 else reader.block(model_height)  # the first model has no block
-        results = evaluate_export(export_path, data, partition_by, _read_training(export_path, block))
+        results = evaluate_export(export_path, data, partition_by, read_training(export_path, block))
     print_results(results.rows, results.notes, console, results.test_rows)
-
-
-def _read_training(export: Path, block: Block | None = None) -> Training | None:
-    """Return how an exported model was trained, or None if its files do not say so.
-
-    Args:
-        export: The exported file or folder.
-        block: The block that certified the model. By default, it is the last block in the folder, if there is one.
-    """
-    from flobc.learning.tasks.training_overlap import Training  # noqa: PLC0415 - loads torch
-
-    try:
-        manifest_file = export / MANIFEST if export.is_dir() else export.with_suffix(".json")
-        manifest = json.loads(read_document(manifest_file))
-        kind, _, options = str(manifest["task"]).partition(":")
-        if kind != PREFIX or not manifest["height"]:  # not a task of --data, or the untrained first model
-            return None
-
-        if block is None and (export / BLOCKS).is_file():
-            last_blocks = deque(read_folder_blocks(export), maxlen=1)
-            block = last_blocks.pop() if last_blocks else None
-        if block is None:
-            return Training(parse_data_name(options), parts=find_export_parts(export))
-        measurements = read_block_measurements(block)
-        return Training(
-            parse_data_name(options),
-            tuple(measurements.claims.values()),
-            tuple(measurements.losses.values()),
-            find_export_parts(export),
-        )
-    except OSError, ValueError, KeyError, TypeError, UsageError:  # the tensors alone can still be measured
-        return None
 
 
 def _measure(learners: Learners, vector: Vector) -> list[dict[str, Any]]:

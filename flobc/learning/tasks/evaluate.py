@@ -31,6 +31,8 @@ from flobc.learning.tasks.training_overlap import Training, find_overlap
 
 logger = logging.getLogger(__name__)
 
+_HELD_OUT = ("validation", "test")
+
 
 @dataclass(frozen=True)
 class Results:
@@ -69,10 +71,7 @@ def evaluate_export(
         return _evaluate_chats(model, data, site_column)
 
     exported_model = ExportedModel(model)
-    if exported_model.encoding["format"] == FORMAT:
-        scored_examples, sites = _score_tables(exported_model, data, site_column)
-    else:
-        scored_examples, sites = _score_pictures(exported_model, data, site_column)
+    scored_examples, sites = _score(exported_model, data, site_column)
 
     # The model's outputs are the features now, so a task whose model passes them through computes the metrics.
     metrics, notes = choose_metrics(exported_model.encoding, scored_examples.labels)
@@ -107,6 +106,38 @@ def evaluate_export(
         groups = np.concatenate([_name_tested(name, splits) for name, splits in splits_by_name.items()])
         test_rows = measure_all(task, vector, test, None if sites is None else groups)
     return Results(measure_all(task, vector, scored_examples, sites), notes, test_rows)
+
+
+def score_held_out(model: Path, data: Path, training: Training | None) -> dict[str, Examples]:
+    """Return labelled data as ``validation`` examples, with an exported model's outputs as their features.
+
+    If some of the data has trained the model, only its own ``validation`` and ``test`` examples are returned.
+
+    Raises:
+        DataError: The model was trained on another kind of data.
+    """
+    exported_model = ExportedModel(model)
+    overlap = find_overlap(exported_model, training, data)
+    if not overlap.trained:
+        scored_examples, _ = _score(exported_model, data, "")
+        logger.warning(
+            "%s",
+            f"{', '.join(overlap.suspected)} may have trained this model; if so, new data gives a lower sensitivity."
+            if overlap.suspected
+            else f"FLoBC cannot tell whether examples of {data.name} trained this model; make sure that none did.",
+        )
+        return {"validation": scored_examples}
+
+    logger.warning("%s trained this model, so only its validation examples are used.", ", ".join(overlap.trained))
+    parts = {name: concatenate([getattr(each, name) for each in overlap.trained.values()]) for name in _HELD_OUT}
+    if not len(parts["validation"]):
+        raise DataError(f"{data.name} has no validation examples; name data that has not trained the model.")
+    return {name: exported_model.score_examples(part) for name, part in parts.items() if len(part)}
+
+
+def _score(exported: ExportedModel, data: Path, site_column: str) -> tuple[Examples, npt.NDArray[np.str_] | None]:
+    score = _score_tables if exported.encoding["format"] == FORMAT else _score_pictures
+    return score(exported, data, site_column)
 
 
 def _evaluate_chats(model: Path, data: Path, site_field: str) -> Results:

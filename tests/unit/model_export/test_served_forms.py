@@ -109,6 +109,20 @@ def test_a_chain_without_its_data_gets_a_threshold_from_other_rows(ward, tmp_pat
     assert set(load_model("model").predict([row for row in ROWS if row["died"] == "yes"]).values) == {"yes"}
 
 
+def test_an_exported_folder_gets_another_threshold_from_its_own_held_out_rows(ward, served, tmp_path, capsys):
+    def export(source, name, share):
+        options = f"--out {tmp_path / name} --sensitivity {share} --validation-data {ward / 'ward.csv'} --onnx"
+        assert main(["model", "export", str(source), *options.split()]) == 0
+        assert verify(tmp_path / name).verdict.state == "genuine"
+        return load_model(tmp_path / name).threshold
+
+    assert export(served, "higher", 0.5).probability > load_model(served).threshold.probability
+    assert "ward.csv trained this model, so only its validation examples are used" in capsys.readouterr().err
+    assert (tmp_path / "higher.onnx").is_file()
+    assert export(tmp_path / "higher", "again", 0.95) == load_model(served).threshold
+    assert (tmp_path / "again/README.md").read_text() == (served / "README.md").read_text()
+
+
 @given(st.lists(st.tuples(st.floats(1e-9, 1), st.booleans())), st.floats(1e-9, 1), st.floats(0.01, 1))
 def test_a_threshold_keeps_its_sensitivity_after_rounding(examples, event_risk, sensitivity):
     risks, is_event = map(np.array, zip(*examples, (event_risk, True), strict=True))
@@ -151,7 +165,9 @@ def test_the_mlflow_model_holds_the_verified_folder_and_its_code(served):
         ("{run} --out m --sensitivity 90", "above 0 and up to 1"),
         ("{run} --out m --validation-data few.csv", "add --sensitivity"),
         ("{run} --out m --sensitivity 0.9 --validation-data few.csv", "but a threshold needs 5"),
-        ("{run} --out m --sensitivity 0.9 --validation-data {run}/../ward.csv", "have trained the model"),
+        ("{run}/../model --out m --sensitivity 0.9", "name labelled data with --validation-data"),
+        ("{run}/../model --out m --onnx --height 1", "takes no --height"),
+        ("{run}/../model --out {run}/../model/m --onnx", "would then no longer verify"),
         ("{run} --out taken --onnx", "taken.onnx exists already"),
         ("chain --out m --mlflow", "needs a model that was trained with --data"),
         ("chain --out m --sensitivity 0.9", "needs a model of two classes"),
