@@ -29,6 +29,7 @@ from flobc.chain.validator_changes import describe_departed, name_validators
 from flobc.config.run_parameters import describe_site_scores
 from flobc.errors import FlobcError, OldVersionError
 from flobc.learning.data.task_uri import has_time
+from flobc.learning.tasks.thresholds import Threshold
 from flobc.preparation.resolve import describe_params
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import PICO
@@ -40,6 +41,7 @@ from flobc.text.formatting import build_table, escape_markdown
 
 NO_TEST_SET = "it had no test set"
 _METADATA = re.compile(r"---\n.*?\n---\n", re.DOTALL)
+_THRESHOLD = re.compile(r"\n## Threshold\n.*?(?=\n## |\Z)", re.DOTALL)
 _HOW_TO_CHECK = (
     "To check the consents, get the federation's id from a member and run `flobc verify FOLDER --federation ID`."
 )
@@ -160,6 +162,18 @@ def _describe_outputs(encoding: Mapping[str, Any]) -> str:
         scale = f"Multiply it by {label.get('scale', 1.0)} and add {label.get('mean', 0.0)}"
         return f"## Outputs\n\nThe output is standardised. {scale} to get {label['name']}."
     return ""
+
+
+def add_threshold(card: str, threshold: Threshold, results: Mapping[str, str]) -> str:
+    """Return a card with this threshold in place of an earlier one. ``results`` say what it finds in which data."""
+    items = "\n".join(f"- On the {name} data: {text}." for name, text in results.items())
+    section = (
+        f"\n## Threshold\n\nThe model predicts {escape_markdown(threshold.describe())}. Its owner chose this on "
+        f"validation data, and the chain does not certify it.\n\n{items}\n\nNew data may give a lower sensitivity, "
+        "above all if the validation data had few events. Accuracies are those of the more probable class.\n"
+    )
+    before, heading, after = _THRESHOLD.sub("", card).rpartition("\n## Results\n")
+    return f"{before}{section}{heading}{after}" if heading else after + section
 
 
 def _describe_results(results: Sequence[Mapping[str, Any]] | str, genesis: Genesis) -> str:

@@ -5,6 +5,7 @@ import json
 import logging
 import shutil
 from collections.abc import Mapping, Sequence
+from dataclasses import asdict
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -26,12 +27,13 @@ from flobc.learning.data.task_uri import ENCODING, format_encoding
 from flobc.learning.frameworks.tensor_files import compare_tensors, replace_tensors
 from flobc.learning.learners.port import Workload
 from flobc.learning.task_api.calls import get_encoding
-from flobc.learning.task_api.task import Splits, Vector
-from flobc.model_export.card import NO_TEST_SET, add_ends, build_card
+from flobc.learning.task_api.task import Examples, Splits, Vector
+from flobc.model_export.card import NO_TEST_SET, add_ends, add_threshold, build_card
 from flobc.model_export.computed_tensors import list_replacements
-from flobc.model_export.proof import hash_files, write_blocks, write_study
-from flobc.model_export.signature import sign_folder
-from flobc.model_export.weights import ABSENT, CONVERTED, describe_model
+from flobc.model_export.proof import copy_model_files, hash_files, write_blocks, write_study
+from flobc.model_export.signature import SIGNATURE, sign_folder
+from flobc.model_export.threshold_choice import WantedSensitivity, choose_for_scores, score_data, score_run
+from flobc.model_export.weights import ABSENT, CONVERTED, THRESHOLD, describe_model
 from flobc.old_formats.model_digest import has_raw_leaves
 from flobc.preparation.genesis_builder import validate_same_model
 from flobc.protocol.blocks import Block
@@ -129,6 +131,7 @@ def export_folder(
     splits: Splits | str = NO_TEST_SET,
     sites: Sequence[SiteNodes] = (),
     study_folder: Path | None = None,
+    sensitivity: WantedSensitivity | None = None,
 ) -> dict[str, Any]:
     """Write a certified model as a folder that proves itself. After an error, there is no incomplete folder.
 
@@ -145,6 +148,7 @@ def export_folder(
         splits: The data on whose test set the card reports results, or a text that says why there are none.
         sites: The sites of a run, for the card's table. A study names its own.
         study_folder: The folder of the chain's study. With it, the export proves who finished or withdrew.
+        sensitivity: What the model's threshold must find. Without it, the model has none.
 
     Returns:
         The manifest.
@@ -167,6 +171,11 @@ def export_folder(
         total, *site_rows = measure_all(workload.row_task, model, splits.test, splits.test_groups)
         shown = [total, *omit_small_sites(site_rows, workload.row_task, splits.test_groups)]
         results = withhold_rankings(shown, workload.row_task, splits.test, splits.test_groups)
+    scored: dict[str, Examples] = {}
+    if sensitivity is not None:
+        sensitivity.validate(manifest.get(ENCODING), has_run_data=not isinstance(results, str))
+        if sensitivity.data is None and workload and workload.row_task and isinstance(splits, Splits):
+            scored = score_run(workload.row_task, model, splits)
 
     with new_directory(out) as temporary_folder:
         if workload is not None and workload.exporter is not None:
@@ -195,9 +204,52 @@ def export_folder(
         _write_manifest(temporary_folder / MANIFEST, manifest)
         if study is not None and study_folder is not None:
             manifest = add_statuses(study, load_records(Status, study, study_folder), temporary_folder)
+        if sensitivity is not None:
+            manifest = _add_threshold(temporary_folder, sensitivity, scored)
         if key is not None:
             sign_folder(temporary_folder, key)
 
+    return manifest
+
+
+def copy_folder(source: Path, out: Path, *, key: Path | None, sensitivity: WantedSensitivity | None) -> dict[str, Any]:
+    """Copy a verified model's folder, and give the copy a threshold or a signature, as :func:`export_folder` does.
+
+    Returns:
+        The copy's manifest.
+
+    Raises:
+        UsageError: ``out`` is not empty or lies in ``source``, the key is invalid, or no threshold can be chosen.
+    """
+    require_new(out)
+    if out.resolve().is_relative_to(source.resolve()):
+        raise UsageError(f"{out} is inside {source}, which would then no longer verify; choose a folder beside it.")
+    manifest: dict[str, Any] = json.loads((source / MANIFEST).read_bytes())
+    if sensitivity is not None:
+        sensitivity.validate(manifest.get(ENCODING), has_run_data=False)
+
+    with new_directory(out) as temporary_folder:
+        copy_model_files(source, temporary_folder)
+        if sensitivity is not None:
+            (temporary_folder / SIGNATURE).unlink(missing_ok=True)  # it is that of the old manifest
+            manifest = _add_threshold(temporary_folder, sensitivity, {})
+        if key is not None:
+            sign_folder(temporary_folder, key)
+    return manifest
+
+
+def _add_threshold(folder: Path, wanted: WantedSensitivity, scored: Mapping[str, Examples]) -> dict[str, Any]:
+    """Choose a threshold on the user's data, or else on the ``scored`` data of the run. Return the new manifest."""
+    manifest: dict[str, Any] = json.loads((folder / MANIFEST).read_bytes())
+    scored = scored if wanted.data is None else score_data(folder, wanted.data)
+    chosen = choose_for_scores(manifest[ENCODING], wanted.share, scored)
+
+    card = folder / CARD
+    text = card.read_text(encoding="utf-8", errors="replace") if card.is_file() else ""
+    write_atomically(card, [add_threshold(text, chosen.threshold, chosen.results).encode()])
+    manifest["files"][CARD] = sha256(card.read_bytes()).hexdigest()
+    manifest |= {**describe_format(FORMAT), THRESHOLD: asdict(chosen.threshold)}
+    _write_manifest(folder / MANIFEST, manifest)
     return manifest
 
 
@@ -303,6 +355,7 @@ def _build_manifest(
     leaves = "the pieces" if has_raw_leaves(reader.genesis.version) else "the BLAKE3 digests of the pieces"
     manifest: dict[str, Any] = {
         **describe_format(FORMAT),
+        "version": 1,  # only a threshold needs version 2, because earlier releases would predict without it
         **describe_model(reader.genesis, None if block is None else block.certified_header, reconfigurations),
         "how_to_check": [step.format(leaves=leaves) for step in HOW_TO_CHECK],
         "holds_frozen_tensors": holds_frozen_tensors,

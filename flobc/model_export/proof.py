@@ -6,6 +6,7 @@ and genesis fix the tensors. The manifest is not certified, so what it says abou
 """
 
 import hashlib
+import shutil
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -27,9 +28,10 @@ from flobc.host.documents import read_document, require_size
 from flobc.learning.frameworks.tensor_files import WEIGHTS, TensorReport, has_plain_header
 from flobc.learning.privacy.accountant import get_epsilon
 from flobc.learning.task_api.model_files import list_model_files
+from flobc.learning.tasks.thresholds import Threshold
 from flobc.learning.user_code.importing import REQUIREMENTS
 from flobc.model_export.signature import SIGNATURE
-from flobc.model_export.weights import RULE, breaking, build_unproven, check_weights, read_genesis
+from flobc.model_export.weights import RULE, breaking, build_unproven, check_weights, find_threshold, read_genesis
 from flobc.old_formats.layouts import decode_stored, decode_stored_genesis
 from flobc.protocol.blocks import Block, CertifiedHeader, Reconfigurations, compute_header_digest
 from flobc.protocol.certificates import find_configuration, require_quorum
@@ -81,6 +83,7 @@ class ModelReport:
         files: Which files are proven, and which are not.
         study: The study to which the sites consented, if the chain has one.
         release: The release that the manifest names. The chain says nothing about it.
+        threshold: The owner's choice of when the model predicts the event. The chain does not certify it.
     """
 
     genesis: Genesis
@@ -93,6 +96,7 @@ class ModelReport:
     files: Inventory
     study: StartedStudy | None
     release: str | None
+    threshold: Threshold | None
 
     @property
     def verdict(self) -> Verdict:
@@ -174,6 +178,14 @@ def hash_files(folder: Path) -> dict[str, str]:
     return digests
 
 
+def copy_model_files(source: Path, target: Path) -> None:
+    """Copy a model's folder without the files of other tools, such as Git's, which may hold anything."""
+    for name in list_files(source):
+        if not _is_metadata(name):
+            (target / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(source / name, target / name)
+
+
 def _is_metadata(name: str) -> bool:
     """Return whether a file is a tool's: Git and model hubs add hidden ones at the root, and macOS in any folder."""
     last = name.rpartition("/")[2]
@@ -230,6 +242,7 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
         files=Inventory(),
         study=study,
         release=release,
+        threshold=find_threshold(manifest),
     )
     return replace(report, files=_build_inventory(folder, report))
 
@@ -243,6 +256,8 @@ def _build_inventory(folder: Path, report: ModelReport) -> Inventory:
 
     # Some files are proven only in part. Say for each what is not proven.
     unproven_parts = {MANIFEST: "its fields that are not in the chain"}
+    if report.threshold is not None:
+        unproven_parts[MANIFEST] += ", such as the owner's threshold"
     unproven_parts |= {
         name: "its layout, versions and local paths" for name in certified_files if name.endswith("config.json")
     }

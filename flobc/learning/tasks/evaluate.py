@@ -18,15 +18,20 @@ from flobc.learning.data.schema_checks import compare_with_schema, describe_susp
 from flobc.learning.data.site_results import measure_all
 from flobc.learning.data.table_encoding import FORMAT, drop_unlabelled, read_encoding
 from flobc.learning.data.table_loading import shuffle_for_survival
+from flobc.learning.data.task_uri import list_classes
 from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.task_api.task import Examples, Splits, concatenate
 from flobc.learning.tasks.chat_tuning import ExportedChatModel
 from flobc.learning.tasks.export_files import read_exported_encoding
 from flobc.learning.tasks.exported_model import ExportedModel
 from flobc.learning.tasks.own_data import choose_metrics, choose_objective
+from flobc.learning.tasks.predictions import compute_probabilities
+from flobc.learning.tasks.thresholds import Threshold
 from flobc.learning.tasks.training_overlap import Training, find_overlap
 
 logger = logging.getLogger(__name__)
+
+_HELD_OUT = ("validation", "test")
 
 
 @dataclass(frozen=True)
@@ -44,7 +49,9 @@ class Results:
     test_rows: list[dict[str, Any]]
 
 
-def evaluate_export(model: Path, data: Path, site_column: str = "", training: Training | None = None) -> Results:
+def evaluate_export(
+    model: Path, data: Path, site_column: str = "", training: Training | None = None, threshold: Threshold | None = None
+) -> Results:
     """Measure an exported model on all examples of some data. The loss has no class weights.
 
     Args:
@@ -52,6 +59,7 @@ def evaluate_export(model: Path, data: Path, site_column: str = "", training: Tr
         data: A table, chats, a folder of such files, or a folder with images by class. Each file of a folder is a site.
         site_column: The column whose values are the sites instead.
         training: What is known of the model's training. Data that is recognised from it is logged as a warning.
+        threshold: The model's threshold. A note says what it finds.
 
     Returns:
         The metrics of all examples and of each site.
@@ -63,10 +71,7 @@ def evaluate_export(model: Path, data: Path, site_column: str = "", training: Tr
         return _evaluate_chats(model, data, site_column)
 
     exported_model = ExportedModel(model)
-    if exported_model.encoding["format"] == FORMAT:
-        scored_examples, sites = _score_tables(exported_model, data, site_column)
-    else:
-        scored_examples, sites = _score_pictures(exported_model, data, site_column)
+    scored_examples, sites = _score(exported_model, data, site_column)
 
     # The model's outputs are the features now, so a task whose model passes them through computes the metrics.
     metrics, notes = choose_metrics(exported_model.encoding, scored_examples.labels)
@@ -79,6 +84,13 @@ def evaluate_export(model: Path, data: Path, site_column: str = "", training: Tr
         metrics=metrics,
     )
     vector = task.initial_vector(seed=0)
+    if threshold is not None:
+        event = list_classes(exported_model.encoding).index(threshold.event)
+        risks = compute_probabilities(np.asarray(scored_examples.features))[:, event]
+        found = threshold.describe_results(risks, scored_examples.labels == event)
+        notes.append(
+            f"with the threshold {threshold.probability}: {found}; accuracy is that of the more probable class"
+        )
 
     overlap = find_overlap(exported_model, training, data)
     for warning in overlap.list_warnings():
@@ -94,6 +106,38 @@ def evaluate_export(model: Path, data: Path, site_column: str = "", training: Tr
         groups = np.concatenate([_name_tested(name, splits) for name, splits in splits_by_name.items()])
         test_rows = measure_all(task, vector, test, None if sites is None else groups)
     return Results(measure_all(task, vector, scored_examples, sites), notes, test_rows)
+
+
+def score_held_out(model: Path, data: Path, training: Training | None) -> dict[str, Examples]:
+    """Return labelled data as ``validation`` examples, with an exported model's outputs as their features.
+
+    If some of the data has trained the model, only its own ``validation`` and ``test`` examples are returned.
+
+    Raises:
+        DataError: The model was trained on another kind of data.
+    """
+    exported_model = ExportedModel(model)
+    overlap = find_overlap(exported_model, training, data)
+    if not overlap.trained:
+        scored_examples, _ = _score(exported_model, data, "")
+        logger.warning(
+            "%s",
+            f"{', '.join(overlap.suspected)} may have trained this model; if so, new data gives a lower sensitivity."
+            if overlap.suspected
+            else f"FLoBC cannot tell whether examples of {data.name} trained this model; make sure that none did.",
+        )
+        return {"validation": scored_examples}
+
+    logger.warning("%s trained this model, so only its validation examples are used.", ", ".join(overlap.trained))
+    parts = {name: concatenate([getattr(each, name) for each in overlap.trained.values()]) for name in _HELD_OUT}
+    if not len(parts["validation"]):
+        raise DataError(f"{data.name} has no validation examples; name data that has not trained the model.")
+    return {name: exported_model.score_examples(part) for name, part in parts.items() if len(part)}
+
+
+def _score(exported: ExportedModel, data: Path, site_column: str) -> tuple[Examples, npt.NDArray[np.str_] | None]:
+    score = _score_tables if exported.encoding["format"] == FORMAT else _score_pictures
+    return score(exported, data, site_column)
 
 
 def _evaluate_chats(model: Path, data: Path, site_field: str) -> Results:
