@@ -97,10 +97,11 @@ class Model:
 
 @explaining_missing_extras()
 def load_model(path: str | os.PathLike[str], *, chain_id: str | None = None) -> Model:
-    """Load a model that was trained with ``--data``, after checking that its export is unchanged.
+    """Load a model that was trained with ``--data``, after checking its weights and its encoding.
 
     A folder must have the weights and the encoding that its validators have certified. The earlier blocks are not read;
-    ``verify`` checks those too. A ``.safetensors`` file is compared with the manifest beside it. The model of a table
+    ``verify`` checks those too. Nothing certifies a ``threshold``.
+    A ``.safetensors`` file is compared with the manifest beside it. The model of a table
     needs the extra ``data``, but no torch.
 
     Args:

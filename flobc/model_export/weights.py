@@ -60,7 +60,11 @@ def require_unchanged(export: Path, chain_id: bytes | None = None) -> Mapping[st
     folder = export if export.is_dir() else export.parent
     if is_model_folder(folder):
         genesis, _ = read_genesis(folder, chain_id)
+        if export != folder and export.name != "model.safetensors":
+            raise UsageError(f"The chain does not certify {export.name}; give its folder {folder}.")
         checked = check_weights(folder, genesis)
+        if ENCODING in checked.manifest and all(tensor.name != ENCODING for tensor in genesis.model.tensors):
+            raise VerificationError(checked.manifest["height"], RULE, f"the chain certifies no {ENCODING} of data.")
         if checked.tensors is None:
             raise build_unproven(checked.manifest["height"])
         return checked.manifest

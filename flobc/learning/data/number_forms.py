@@ -23,7 +23,8 @@ _GROUPED = {
     for decimal, others in ((".", ","), (",", ". "))  # beside a decimal point, ``1 101`` is rather two numbers
 }
 """Numbers with a separator of thousands, by their decimal sign."""
-_UNCLEAR = re.compile(r"\D*[1-9]\d{0,2}([.,])\d{3}\D*")
+UNCLEAR = re.compile(r"\D*[1-9]\d{0,2}([.,])\d{3}\D*")
+"""A number such as ``1.250``, whose meaning depends on the decimal sign."""
 
 
 @dataclass(frozen=True)
@@ -57,7 +58,7 @@ class NumberForm:
             >>> NumberForm(";").choose_decimal(["1.250", "4.380,50"]), NumberForm(";").choose_decimal(["1.250", "950"])
             ((',', ''), (',', '1.250'))
         """
-        unclear = next(filter(None, map(_UNCLEAR.fullmatch, cells)), None)
+        unclear = next(filter(None, map(UNCLEAR.fullmatch, cells)), None)
         if unclear is None:
             return self.usual, ""
 

@@ -15,7 +15,7 @@ import numpy.typing as npt
 
 from flobc.learning.data.column_encoding import HOURS, MAX_DEVIATIONS, Column, encode, encode_numbers, parse_hours
 from flobc.learning.data.date_forms import UnclearDates, read_dates
-from flobc.learning.data.number_forms import parse_number, parse_numbers
+from flobc.learning.data.number_forms import UNCLEAR, parse_number, parse_numbers
 from flobc.learning.data.schema_checks import compare_with_schema
 from flobc.learning.data.table_encoding import TableEncoding
 from flobc.learning.data.table_files import apply_schema
@@ -31,21 +31,21 @@ class RowEncoder:
     Args:
         encoding: The encoding of a model that reads no text.
         warn: Called if a cell is unknown, missing or cut. It is not called again while that cell's result is kept.
-
-    Attributes:
-        names: The columns that a row needs, under exactly these names.
     """
 
     def __init__(self, encoding: TableEncoding, warn: Callable[[str], None]) -> None:
         self._encoding = encoding
         self._warn = warn
         self._columns = [column for column in encoding.columns if column.width]
-        self.names = {column.name for column in self._columns}
         self._missing_codes = [set(list_missing_numbers(column)) for column in self._columns]
         self._encode_cell = lru_cache(_KEPT_CELLS, typed=True)(self._encode_as_table)
 
+    def can_encode(self, columns: Mapping[str, Any]) -> bool:
+        """Return whether the columns have the schema's own names, and no cell's meaning depends on another row."""
+        return all(column.name in columns and _has_lone_cells(column, columns[column.name]) for column in self._columns)
+
     def encode(self, columns: Mapping[str, Any]) -> npt.NDArray[np.float32]:
-        """Return the model's inputs, of shape (N, width), for a result of ``list_columns`` that has all ``names``.
+        """Return the model's inputs, of shape (N, width), for columns that it ``can_encode``.
 
         Raises:
             DataError: A cell does not fit its column's kind.
@@ -82,11 +82,20 @@ class RowEncoder:
         return inputs
 
 
+def _has_lone_cells(column: Column, cells: Any) -> bool:
+    kind = str(getattr(cells, "dtype", getattr(cells, "type", "object")))
+    if column.kind == "category" or kind in ("float32", "float"):
+        return column.kind == "category" or not column.missing  # a library widens float32, which then equals no code
+    # Texts decide together whether the day comes first, and what a point means.
+    return len(cells) == 1 or not ("str" in kind or any(isinstance(cell, str) for cell in cells))
+
+
 def list_missing_numbers(column: Column) -> list[float]:
     """Return the numbers, hours or days that a column's missing codes would be, in ascending order."""
     numbers = [_read_quantity(column, code) for code in column.missing]
     if column.kind == "number":
-        numbers += parse_numbers(column.missing, ",").tolist()  # a code has the form of the file that it is from
+        for decimal in ".,":  # a code has the form of the file that it is from
+            numbers += parse_numbers(column.missing, decimal).tolist()
     return sorted({number for number in numbers if not np.isnan(number)})
 
 
@@ -95,7 +104,7 @@ def _read_quantity(column: Column, value: Any) -> float:
     if column.kind == "category":
         return np.nan
     if column.kind == "number" and not column.format and isinstance(value, _NUMBERS):
-        return float(value)
+        return float(str(value) if isinstance(value, np.floating) else value)  # as ``spell_value`` reads a float32
 
     text = value.strip() if isinstance(value, str) else spell_value(column, value)
     if column.kind == "date":
@@ -104,4 +113,4 @@ def _read_quantity(column: Column, value: Any) -> float:
         return np.nan
     if column.format == HOURS:
         return float(parse_hours([text])[0])
-    return parse_number(text, ",." if column.decimal == "," else ".")
+    return np.nan if UNCLEAR.fullmatch(text) else parse_number(text, ".")

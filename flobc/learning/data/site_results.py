@@ -80,6 +80,14 @@ def measure_sites(
     ]
 
 
+def measure_public_sites(
+    task: Task, vector: Vector, test: Examples, sites: npt.NDArray[np.str_] | None
+) -> list[dict[str, Any]]:
+    """Return the rows of :func:`measure_sites` without what describes few persons, as a tracker may get them."""
+    rows = omit_small_sites(measure_sites(task, vector, test, sites, ()), task, sites)
+    return withhold_rankings(rows, task, test, sites)
+
+
 def omit_small_sites(
     rows: Sequence[dict[str, Any]], task: Task | None, sites: npt.NDArray[np.str_] | None
 ) -> list[dict[str, Any]]:

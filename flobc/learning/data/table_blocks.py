@@ -80,7 +80,7 @@ def read_stream(stream: BinaryIO, name: str, schema: TableEncoding) -> Iterator[
     tables = read_csv_blocks(stream, Path(name), BLOCK_BYTES)
     first = next(tables)
     sample = _draw_sample([first])
-    return _read_with_sample(chain([first], tables), sample, schema, (), may_have_totals=True)
+    return _read_with_sample(chain([first], tables), sample, schema, ())
 
 
 def _read_file(path: Path, schema: TableEncoding, names: Sequence[str]) -> Iterator[Block]:
@@ -89,7 +89,17 @@ def _read_file(path: Path, schema: TableEncoding, names: Sequence[str]) -> Itera
         return iter([Block(table, table)])
 
     sample = _draw_sample(_read_raw(path, schema, _SAMPLED_PER_BLOCK))
-    return _read_with_sample(_read_raw(path, schema), sample, schema, names, may_have_totals=not is_arrow(path))
+    blocks = _read_with_sample(_read_raw(path, schema), sample, schema, names)
+    return blocks if is_arrow(path) else _drop_last_summaries(blocks)
+
+
+def _drop_last_summaries(blocks: Iterator[Block]) -> Iterator[Block]:
+    """Yield a file's blocks without its totals. The edge of any other block is in the middle of the examples."""
+    last = next(blocks)
+    for block in blocks:
+        yield last
+        last = block
+    yield last._replace(rows=drop_summaries(last.rows))
 
 
 def _read_raw(path: Path, schema: TableEncoding, first_rows: int | None = None) -> Iterator[Table]:
@@ -141,15 +151,13 @@ def _copy_rows(parts: Sequence[tuple[Table, Indices]]) -> Table:
 
 
 def _read_with_sample(
-    tables: Iterable[Table], sample: Table, schema: TableEncoding, names: Sequence[str], *, may_have_totals: bool
+    tables: Iterable[Table], sample: Table, schema: TableEncoding, names: Sequence[str]
 ) -> Iterator[Block]:
     """Yield the blocks of one file, each read as if the sample's rows came before it."""
     first_readings: dict[str, ParsedColumn] | None = None
     for table in tables:
         joined = apply_schema(_prepend(sample, table), schema, names)
         rows = joined.select(np.arange(len(sample), len(joined)))
-        if may_have_totals:
-            rows = drop_summaries(rows)
 
         sample_rows = joined.select(np.arange(len(sample)))
         readings = _parse_quantities(sample_rows, schema)

@@ -23,6 +23,8 @@ MEMORY = "the input"
 """What messages call rows that come from no file."""
 _POINT = NumberForm(shown=frozenset("."))
 """The number 1.125 stays what it is, even if the schema says that files have a decimal comma."""
+_EITHER = NumberForm(shown=frozenset(".,"))
+"""Texts may come from any site's file, so their column or the schema must settle what ``1.250`` means."""
 
 
 def list_columns(rows: Any) -> Mapping[str, Any]:
@@ -92,11 +94,11 @@ def _build_cells(values: Any, column: Column | None) -> Cells:
     if isinstance(values, arrow.ChunkedArray):
         texts = arrow.chunked_array([_spell_array(column, chunk).fill_null("") for chunk in values.chunks], "string")
         is_fraction = arrow.types.is_floating(values.type) or arrow.types.is_decimal(values.type)
-        return Cells([FileCells(texts, _POINT if is_fraction else NumberForm())])
+        return Cells([FileCells(texts, _POINT if is_fraction else _EITHER)])
 
     values = list(values)
     has_fractions = any(isinstance(value, float | np.floating | Decimal) for value in values if not is_nan(value))
-    return Cells.from_texts([spell_value(column, value) for value in values], _POINT if has_fractions else NumberForm())
+    return Cells.from_texts([spell_value(column, value) for value in values], _POINT if has_fractions else _EITHER)
 
 
 def _spell_array(column: Column | None, values: Any) -> Any:
@@ -133,6 +135,8 @@ def spell_value(column: Column | None, value: Any) -> str:
     """
     if isinstance(value, np.datetime64):
         value = value.astype("datetime64[us]")
+    if isinstance(value, np.floating):
+        value = float(str(value))  # as a float64, the float32 99.9 would be 99.9000015
     value = value.item() if isinstance(value, np.generic) else value
     text = show_value(value)
     if column is None or not isinstance(value, int | float):

@@ -50,7 +50,7 @@ class TablePredictor:
         num_rows = len(next(iter(columns.values()), ()))
         if not num_rows:
             return self._target.decode(np.empty((0, len(self._target.classes) or 1), np.float32))
-        if num_rows <= _FEW_ROWS and self._row_encoder is not None and self._row_encoder.names <= columns.keys():
+        if num_rows <= _FEW_ROWS and self._row_encoder is not None and self._row_encoder.can_encode(columns):
             return self._target.decode(self._score(self._row_encoder.encode(columns)))
 
         table = apply_schema(build_typed_table(MEMORY, columns, self._encoding), self._encoding)

@@ -27,7 +27,7 @@ from flobc.chain.run_directory import Stores
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import DataError, FlobcError, UsageError
 from flobc.host.process_memory import limit_kept_memory
-from flobc.learning.data.site_results import measure_sites
+from flobc.learning.data.site_results import measure_public_sites
 from flobc.learning.frameworks.thread_limits import limited_threads, prepare_worker
 from flobc.learning.learners.port import Learner, Learners
 from flobc.learning.privacy.accountant import count_affordable
@@ -652,7 +652,7 @@ class SimulationEngine:
         def measure() -> TestReport:
             metrics = test.measure(self._engine.models.place(digest, vector)) if test.size else {}
             shards = self._deps.learners.shards if self._settings.track and test.size else None
-            sites = [] if shards is None else measure_sites(shards.task, vector, shards.test, shards.test_groups, ())
+            sites = [] if shards is None else measure_public_sites(shards.task, vector, shards.test, shards.test_groups)
             return TestReport(height, metrics.pop("loss", math.nan), metrics, is_measured=test.size > 0, sites=sites)
 
         self.clock.submit("test", measure, TEST_MS, record)

@@ -108,6 +108,45 @@ def test_a_typed_number_has_no_separator_of_thousands(model):
         assert model.predict(rows).probabilities["yes"][0] == pytest.approx(expected[0], abs=1e-6)
 
 
+@pytest.mark.parametrize(
+    "changes",
+    [
+        [{"admitted": "04/03/2024"}, {"admitted": "04/25/2024"}],
+        [{"dose": "1.250"}, {"dose": "2.5"}],
+        [{"crp": "1.250"}, {"crp": "20,50"}],
+    ],
+    ids=str,
+)
+def test_few_rows_are_read_together_like_many(model, changes):
+    rows = [ROWS[0] | change for change in changes]
+    assert_risks(model.predict(rows), model.predict(rows * 10).probabilities["yes"][:2])
+
+
+@pytest.mark.parametrize("count", [1, 20])
+@pytest.mark.parametrize(
+    ("text", "number"), [("20,5", 20.5), ("1.020,5", 1020.5), ("20.125", 20.125), ("20,125", 20.125)]
+)
+def test_a_text_in_memory_may_have_a_decimal_comma(model, count, text, number):
+    """The column's mean is about 25, which settles the last two."""
+    expected = model.predict([ROWS[0] | {"crp": number}] * count).probabilities["yes"]
+    assert_risks(model.predict([ROWS[0] | {"crp": text}] * count), expected)
+
+
+@pytest.mark.usefixtures("small_blocks")
+def test_no_row_is_taken_for_totals_at_the_edge_of_a_block(model, tmp_path):
+    rows = [
+        {"rating": "average" if index % 60 == 0 else "good"} | row | {"dose": ""} for index, row in enumerate(ROWS * 8)
+    ]
+    path = write_rows(tmp_path / "new.csv", rows[1:-10])
+    assert len(model.predict(path)) == len(model.predict(io.BytesIO(path.read_bytes()))) == len(rows) - 11
+
+
+def test_another_file_in_a_folder_is_not_called_certified(ward, tmp_path):
+    folder = shutil.copytree(ward / "model", tmp_path / "model")
+    with pytest.raises(UsageError, match="does not certify"):
+        load_model(shutil.copy(folder / "model.safetensors", folder / ".other.safetensors"))
+
+
 def test_one_row_gets_the_warnings_of_a_table(ward, caplog):
     model = load_model(ward / "model")
     odd = ROWS[0] | {"sex": "F", "crp": 1e6}
