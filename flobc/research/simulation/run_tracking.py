@@ -2,6 +2,7 @@
 
 import dataclasses
 import logging
+import math
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -87,7 +88,8 @@ class RunTracking:
         results = _select_numbers(row, left_out="height")
         for site_test in test.sites:
             for name, value in _select_numbers(site_test, left_out="examples").items():
-                results[name_site_metric(site_test["site"], name)] = value
+                if not math.isnan(value):  # it is withheld or undefined
+                    results[name_site_metric(site_test["site"], name)] = value
 
         trust = {trainer.key: trainer.trust_share for trainer in report.trainers.values()}
         self._log(TrackedRound(block, self._reconfigurations, trust, report.training_losses, results), self._runs)
