@@ -206,6 +206,7 @@ def test_the_advice_for_a_private_model_names_weights_that_privacy_allows(tmp_pa
     test = Examples(np.full((30, 1), -1.0), [0] * 6 + [1] * 24)
     (advice,) = load_rare(tmp_path).list_advice(RISK_IS_X, test, is_private=True)
     assert "Try --class-weight well=0.25, a larger --dp-epsilon or more --rounds" in advice
+    assert advice.endswith("give it your own threshold with flobc model export --sensitivity.")
 
 
 def test_a_private_run_on_a_table_finds_the_rarer_class_and_resumes_with_the_same_command(tmp_path, capsys):
