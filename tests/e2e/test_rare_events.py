@@ -125,6 +125,17 @@ def test_the_owner_chooses_the_parts_and_gets_their_predictions(
     assert np.mean([row["event"] == row["predicted event"] for row in tested]) == pytest.approx(results["accuracy"])
 
 
+def test_a_run_that_overfits_few_rows_names_its_best_model(tmp_path: Path) -> None:
+    rng = np.random.default_rng(0)
+    inputs = rng.normal(size=(150, 30)).round(3)
+    table = np.column_stack([inputs, inputs[:, 0] + rng.normal(size=150) > 0.5])
+    header = ",".join([*(f"x{number}" for number in range(30)), "event"])
+    np.savetxt(tmp_path / "event.csv", table, "%g", ",", header=header, comments="")
+
+    result = train(tmp_path, "event", rounds=15, preset="fedavg", learning_rate=0.2, steps=10)
+    assert any(f"at height {result.best_height} " in text and "fit their data worse" in text for text in result.advice)
+
+
 def test_held_out_numbers_are_in_the_labels_unit(folder: Path) -> None:
     result = train(folder, "amount")
     predictions = result.held_out_predictions

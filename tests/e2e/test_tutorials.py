@@ -82,7 +82,8 @@ def test_most_hospitals_are_better_together_and_the_report_shows_the_larger_ones
     run = find_outcome(outcomes, "flobc run")
     assert read_metric(run, "roc_auc") > 0.85
     assert "does not fit" not in run.output
-    assert "so the last models fit their data worse" in run.output
+    assert "validator-3 (Lyon.csv) has no 'yes'" in run.output
+    assert "Results of the model of height 12" in run.output
 
     # A row of the printed table ends with the loss and three metrics.
     table = find_outcome(outcomes, "flobc run --dir").output
