@@ -166,6 +166,16 @@ def test_invalid_choices(folder: Path, label: str, query: str, sentence: str) ->
         train(folder, label, query)
 
 
+@pytest.mark.parametrize(
+    ("sizes", "sentence"), [("test=0.01%", "is less than one; raise that share"), ("train=70%", "the rest trains")]
+)
+def test_invalid_sizes_are_not_blamed_on_the_data(tmp_path, capsys, sizes, sentence):
+    table = tmp_path / "own.csv"
+    table.write_text("x,y\n" + "".join(f"{row * 37 % 101 / 7},{row % 2}\n" for row in range(100)))
+    assert main(["run", "--data", str(table), "--label", "y", "--split-by", sizes, "--dir", str(tmp_path / "run")]) == 2
+    assert sentence in capsys.readouterr().err
+
+
 def test_invalid_share_of_a_part_that_has_its_own_file(folder: Path, tmp_path: Path) -> None:
     header, *lines = (folder / "event.csv").read_text().splitlines(keepends=True)
     (tmp_path / "train.csv").write_text("".join([header, *lines[:400]]))

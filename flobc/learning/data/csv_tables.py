@@ -8,7 +8,7 @@ depend on how a version of a library guesses types.
 import csv
 import io
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
@@ -274,18 +274,26 @@ def read_cells(path: Path, text: Text, header: Sequence[str]) -> tuple[list[Any]
         return "error" if len(ragged_rows) > HEAD_ROWS else "skip"
 
     content = text.content
-    has_quotes = b'"' in content
-    try:
-        table = pyarrow.csv.read_csv(
-            pyarrow.BufferReader(content),
-            pyarrow.csv.ReadOptions(
-                column_names=header, block_size=max(_BLOCK_BYTES, _BLOCK_BYTES_PER_COLUMN * len(header))
-            ),
+    # Arrow's threads must get no object of Python. One that they free while the interpreter exits makes it hang.
+    buffer = pyarrow.allocate_buffer(len(content))
+    pyarrow.FixedSizeBufferWriter(buffer).write(content)
+    block_bytes = max(_BLOCK_BYTES, _BLOCK_BYTES_PER_COLUMN * len(header))
+
+    def parse(on_ragged: Callable[[Any], str] | None) -> Any:
+        return pyarrow.csv.read_csv(
+            pyarrow.BufferReader(buffer),
+            pyarrow.csv.ReadOptions(column_names=header, block_size=block_bytes, use_threads=on_ragged is None),
             pyarrow.csv.ParseOptions(
-                delimiter=text.delimiter, newlines_in_values=has_quotes, invalid_row_handler=skip_ragged
+                delimiter=text.delimiter, newlines_in_values=b'"' in content, invalid_row_handler=on_ragged
             ),
             pyarrow.csv.ConvertOptions(column_types=dict.fromkeys(header, pyarrow.string()), check_utf8=False),
         )
+
+    try:
+        try:
+            table = parse(None)
+        except pyarrow.ArrowInvalid:
+            table = parse(skip_ragged)
     except pyarrow.ArrowException as error:
         _require_no_ragged(path, text, ragged_rows)
         raise DataError(

@@ -14,7 +14,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError, UsageError
-from flobc.learning.data.held_out_shares import DEFAULT_SHARE, DEFAULT_SHARES, HeldOutShares
+from flobc.learning.data.held_out_shares import DEFAULT_SHARE, DEFAULT_SHARES, HeldOutShares, show_percent
 from flobc.learning.data.partitioning import find_classes, split_stratified
 from flobc.learning.data.repeated_ids import find_representatives
 from flobc.learning.task_api.capabilities import has_members
@@ -102,6 +102,9 @@ def divide(
             prescribed_rows[part] = np.flatnonzero(given == part)
             free_rows = np.setdiff1d(free_rows, prescribed_rows[part])
 
+    if DEFAULT_SHARES.fewest <= len(free_rows) < shares.fewest:
+        smallest = show_percent(min(shares.validation, shares.test))
+        raise DataError(f"{smallest} of {len(free_rows)} examples is less than one; raise that share in --split-by.")
     if len(free_rows) < shares.fewest:
         raise DataError(
             f"{len(free_rows)} examples are too few to train, validate and test; give hundreds, at least "

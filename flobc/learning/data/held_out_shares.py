@@ -76,6 +76,10 @@ def parse_split(text: str) -> dict[str, str]:
     texts: dict[str, str] = {}
     for item in text.split(","):
         part, equals, share = map(str.strip, item.partition("="))
+        if part in ("train", "training", "valid", "val") and equals:
+            raise UsageError(
+                f"--split-by takes the sizes validation= and test=, and the rest trains; leave out {part}=."
+            )
         if not equals or part not in ("validation", "test"):
             column_parts.append(item)
         elif part in texts or not share:

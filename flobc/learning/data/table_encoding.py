@@ -243,8 +243,9 @@ def _encode_classes(label: Label, table: Table) -> npt.NDArray[np.int64]:
 def _require_columns(table: Table, names: Sequence[str]) -> None:
     for name in names:
         if name not in table.columns:
+            unused = [column for column in table.columns if column not in names]
             raise DataError(
-                f"{table.name} has no column {name!r}{suggest(name, table.columns)} The model needs "
+                f"{table.name} has no column {name!r}{suggest(name, unused)} The model needs "
                 'the columns with which it was trained; a schema can list other names under "aliases".'
             )
 
