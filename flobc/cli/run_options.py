@@ -101,7 +101,13 @@ partition_by_option = partial(
     option, "--partition-by", NAME, "a column such as hospital, or folder for images; each party gets whole groups"
 )
 group_by_option = partial(option, "--group-by", NAME, "a column such as patient_id; rows with one value stay together")
-split_by_option = partial(option, "--split-by", NAME, "a time column; train on old rows, and test on the newest")
+split_by_option = partial(
+    option,
+    "--split-by",
+    text("a column, shares, or both", metavar="SPEC"),
+    "a time column, to train on old rows and test on the newest; or the parts' sizes, such as "
+    "validation=10%,test=30% (default: 20% each); or both, with a comma between",
+)
 drop_option = partial(option, "--drop", NAME, "columns not to learn from, separated by commas", multiple=True)
 where_option = partial(
     option,
@@ -126,13 +132,7 @@ own_data_options = bundle(
     time_option(section=_OWN_DATA_SECTION),
     partition_by_option(section=_OWN_DATA_SECTION),
     group_by_option(section=_OWN_DATA_SECTION),
-    option(
-        "--split-by",
-        text("a column, shares, or both", metavar="SPEC"),
-        "a time column, to train on old rows and test on the newest; or the parts' sizes, such as "
-        "validation=10%,test=30% (default: 20% each); or both, with a comma between",
-        section=_OWN_DATA_SECTION,
-    ),
+    split_by_option(section=_OWN_DATA_SECTION),
     drop_option(section=_OWN_DATA_SECTION),
     where_option(section=_OWN_DATA_SECTION),
     option(

@@ -20,10 +20,8 @@ from flobc.chain.offchain_metadata import load_sites_file
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.remote_ledgers import watch_ledgers
 from flobc.config.parameters import PARAMETERS
-from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import FlobcError, NotFoundError
-from flobc.learning.task_api.train_settings import decode_train_settings
-from flobc.preparation.resolve import describe_settings
+from flobc.preparation.resolve import describe_settings, read_stated_settings
 from flobc.protocol.consensus.node_names import get_names
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import ChainParams
@@ -164,7 +162,7 @@ class ChainTracker:
 
 def list_parameters(genesis: Genesis, rounds: int | None) -> dict[str, object]:
     """Return the parameters that a genesis states, under the names that a run gives them."""
-    settings = ResolvedSettings(params=genesis.params, training=decode_train_settings(genesis.training))
+    settings = read_stated_settings(genesis)
     stated = {name for name, parameter in PARAMETERS.items() if parameter.is_of_chain or parameter.is_steerable}
     rows = [row for row in describe_settings(settings, "system") if row["parameter"] in stated]
 

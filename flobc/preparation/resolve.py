@@ -57,7 +57,7 @@ from flobc.preparation.presets import ADAM_LEARNING_RATE, ADAPTABLE, IMPLIED, MA
 from flobc.preparation.stored_encoding import restore_encoding
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.state import ChainState
-from flobc.protocol.genesis import ModelSpec
+from flobc.protocol.genesis import Genesis, ModelSpec
 from flobc.protocol.params import AUTO, MAX_AGREED_SIZES, MIN_MASKED_UPDATES, ChainParams, get_sizes
 from flobc.protocol.plugin_rules import parse_pinned
 from flobc.protocol.quorum import get_fault_tolerance
@@ -882,3 +882,8 @@ def describe_training(params: ChainParams, training: TrainSettings) -> dict[str,
     """Return the value of each training setting that has an effect under these params, by parameter."""
     rows = describe_settings(ResolvedSettings(params=params, training=training), "system")
     return {row["parameter"]: row["value"] for row in rows if PARAMETERS[row["parameter"]].group == TRAINING}
+
+
+def read_stated_settings(genesis: Genesis) -> ResolvedSettings:
+    """Return the rules and the training that a genesis states, with the defaults of all other settings."""
+    return ResolvedSettings(params=genesis.params, training=decode_train_settings(genesis.training))

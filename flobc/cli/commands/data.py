@@ -31,6 +31,7 @@ from flobc.learning.data.column_statistics import compute_statistics, merge_stat
 from flobc.learning.data.data_files import TABLES, describe_left_out
 from flobc.learning.data.disclosure import FEWEST_PERSONS, Persons, list_rare_classes, require_frequent_codes
 from flobc.learning.data.download import SOURCES, fetch_data_set
+from flobc.learning.data.held_out_shares import parse_shares, parse_split
 from flobc.learning.data.loaded_data import DataOptions
 from flobc.learning.data.loader import load_own
 from flobc.learning.data.mnist_files import find_image_set
@@ -85,11 +86,13 @@ def describe(
     require_unused(out, statistics)
     # A user who asks only for statistics has one party's part of the data, to be merged with the other parts.
     is_partial = statistics is not None and out is None
+    split = parse_split(split_by or "")
     data_options = DataOptions(
         label=label or "",
         partition_by=partition_by or "",
         group_by=group_by or "",
-        split_by=split_by or "",
+        split_by=split["split_by"],
+        shares=parse_shares(split["validation_share"], split["test_share"]),
         drop=drop,
         where=where,
         text=text,

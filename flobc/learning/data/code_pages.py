@@ -45,7 +45,8 @@ def _name_encoding(path: Path, content: bytes) -> str:
     if b"\0" in content:
         return chardet.detect(content, include_encodings=_ENCODINGS)["encoding"] or "utf-8"
 
-    words = b" ".join(dict.fromkeys(match[0] for match in islice(_WORD.finditer(content), _MAX_WORDS)))
+    # Each word follows a space, so that the first one is not taken for a byte order mark.
+    words = b"".join(dict.fromkeys(b" " + match[0] for match in islice(_WORD.finditer(content), _MAX_WORDS)))
     guesses = chardet.detect_all(words, ignore_threshold=True, include_encodings=_ENCODINGS) if words else []
     readings = [(words.decode(guess["encoding"] or "utf-8", "replace"), guess) for guess in guesses]
     western = words.decode(_WESTERN, "replace")
