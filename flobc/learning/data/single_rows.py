@@ -113,4 +113,7 @@ def _read_quantity(column: Column, value: Any) -> float:
         return np.nan
     if column.format == HOURS:
         return float(parse_hours([text])[0])
-    return np.nan if UNCLEAR.fullmatch(text) else parse_number(text, ".")
+    number = parse_number(text, ".")
+    # 1.250 is plainly not 1250 if it is at least a tenth of the column's usual size.
+    is_plain = "," not in text and column.decimal != "," and 10 * abs(number) > abs(column.mean) + column.scale
+    return number if is_plain or not UNCLEAR.fullmatch(text) else np.nan

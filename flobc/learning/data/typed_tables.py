@@ -5,6 +5,7 @@ number in a category gets the schema's spelling back.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from decimal import Decimal
 from typing import Any
 
@@ -86,6 +87,9 @@ def build_typed_table(name: str, columns: Mapping[str, Any], schema: TableEncodi
 
 def _build_cells(values: Any, column: Column | None) -> Cells:
     arrow = import_arrow()
+    # A standardised column looks like one that was never fitted, whose mean settles nothing.
+    is_standard = column is not None and (column.mean, column.scale) == (0, 1)
+    text_form = replace(_EITHER, declared=".") if is_standard else _EITHER
     if str(getattr(values, "dtype", "object")) not in ("object", "category"):
         values = arrow.array(values, from_pandas=True)
     if isinstance(values, arrow.Array):
@@ -94,11 +98,11 @@ def _build_cells(values: Any, column: Column | None) -> Cells:
     if isinstance(values, arrow.ChunkedArray):
         texts = arrow.chunked_array([_spell_array(column, chunk).fill_null("") for chunk in values.chunks], "string")
         is_fraction = arrow.types.is_floating(values.type) or arrow.types.is_decimal(values.type)
-        return Cells([FileCells(texts, _POINT if is_fraction else _EITHER)])
+        return Cells([FileCells(texts, _POINT if is_fraction else text_form)])
 
     values = list(values)
     has_fractions = any(isinstance(value, float | np.floating | Decimal) for value in values if not is_nan(value))
-    return Cells.from_texts([spell_value(column, value) for value in values], _POINT if has_fractions else _EITHER)
+    return Cells.from_texts([spell_value(column, value) for value in values], _POINT if has_fractions else text_form)
 
 
 def _spell_array(column: Column | None, values: Any) -> Any:

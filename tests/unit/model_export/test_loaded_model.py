@@ -25,6 +25,9 @@ from flobc.learning.data import table_blocks
 from flobc.learning.data.cells import Cells
 from flobc.learning.data.csv_blocks import read_csv_blocks
 from flobc.learning.data.csv_output import format_rows
+from flobc.learning.data.table_encoding import read_encoding
+from flobc.learning.data.table_files import apply_schema
+from flobc.learning.data.typed_tables import build_typed_table
 from flobc.text.spreadsheets import keep_as_text
 from tests.support.pretrained import write_stripes
 from tests.support.ward_table import build_rows, compute_risks, write_rows
@@ -139,6 +142,15 @@ def test_no_row_is_taken_for_totals_at_the_edge_of_a_block(model, tmp_path):
     ]
     path = write_rows(tmp_path / "new.csv", rows[1:-10])
     assert len(model.predict(path)) == len(model.predict(io.BytesIO(path.read_bytes()))) == len(rows) - 11
+
+
+@pytest.mark.parametrize("count", [1, 20])
+def test_a_standardised_column_takes_three_decimals(count):
+    column = {"name": "x", "kind": "number", "mean": 0, "scale": 1}
+    label = {"name": "y", "classes": ["a", "b"]}
+    schema = read_encoding({"format": "flobc-table-1", "label": label, "columns": [column]}, "")
+    table = apply_schema(build_typed_table("rows", {"x": ["1.304"] * count}, schema), schema)
+    assert table.columns["x"].numbers.tolist() == [1.304] * count
 
 
 def test_another_file_in_a_folder_is_not_called_certified(ward, tmp_path):
