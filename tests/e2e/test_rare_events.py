@@ -156,7 +156,7 @@ def test_a_split_by_time_has_the_chosen_sizes(folder: Path) -> None:
         ("event", "&test_share=30", "The test share must be between 0 and 1, such as 0.3 or 30%, not '30'"),
         ("event", "&validation_share=0", "The validation share must be between"),
         ("event", "&test_share=0.8", "20 % for validation and 80 % for the test leave nothing to train on"),
-        ("event", "&test_share=0.001", "600 examples are too few .* at least 1000"),
+        ("event", "&test_share=0.001", "0.1 % of 600 examples is less than one; raise that share in --split-by"),
         ("event", "&metric=auc", "metric must be roc_auc or accuracy"),
         ("amount", "&metric=roc_auc", "needs a label with classes"),
     ],
