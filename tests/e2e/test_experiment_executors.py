@@ -23,6 +23,7 @@ AXIS = "{name: trust, key: run.trust, values: [none, penalty]}"
 WITHOUT_CHARTS = TINY[: TINY.index("    charts:")]
 
 
+@pytest.mark.turn(2)
 @pytest.mark.slow
 def test_an_executor_gives_the_same_records(tmp_path: Path) -> None:
     """The task uses torch, whose random generator two threads would share."""

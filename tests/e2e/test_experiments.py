@@ -65,6 +65,7 @@ def test_an_experiment_from_file_to_page(tmp_path: Path, capsys: pytest.CaptureF
     assert json.loads(capsys.readouterr().out)["head"] == record["head"]
 
 
+@pytest.mark.turn(2)
 @pytest.mark.slow
 def test_an_experiment_that_was_killed_resumes_and_ends_with_the_same_bytes(tmp_path: Path) -> None:
     """SIGKILL leaves whole trials only; the next run computes the others."""

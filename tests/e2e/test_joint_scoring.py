@@ -338,6 +338,7 @@ def test_attackers_that_reverse_the_first_steps_do_not_hold_a_network_at_its_sta
     assert result.test_accuracy > 0.6
 
 
+@pytest.mark.turn(4)
 @pytest.mark.slow
 def test_a_trained_model_learns_the_classes_of_a_new_site_with_the_mark_that_the_run_advises() -> None:
     """JOINT-7, AGG-W10: the loss hardly falls at the other sites, and their updates vanish."""

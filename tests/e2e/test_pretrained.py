@@ -19,7 +19,7 @@ from flobc.model_export.loaded_model import load_model
 from flobc.model_export.proof import verify_model
 from tests.support.pretrained import SMALLER, write_bert, write_smaller, write_stripes, write_topics
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.turn(3)]
 
 MINILM = "sentence-transformers/all-MiniLM-L6-v2"
 

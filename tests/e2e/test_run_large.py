@@ -10,7 +10,7 @@ from flobc.learning.tasks.models import build_resnet18
 from flobc.protocol.blocks import Reason
 from tests.support.embedded import Simulation, build_settings
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.turn(4)]
 
 
 def load_noise(source: DataSource) -> Splits:

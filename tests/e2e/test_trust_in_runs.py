@@ -43,6 +43,7 @@ def test_honest_trainers_with_small_shards_keep_their_weight_after_convergence()
     assert list_named(result) == []
 
 
+@pytest.mark.turn(4)
 @pytest.mark.slow
 def test_honest_trainers_keep_their_weight_while_adam_overfits() -> None:
     """JOINT-6: their updates stay long after convergence, and the only validator's loss rises again."""

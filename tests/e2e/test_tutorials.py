@@ -31,7 +31,7 @@ from flobc.cli.main import main
 from flobc.ops.local.free_ports import find_free_port
 from tests.support.warm_python import warm_up
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.tutorial]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 
 def shorten(name, rounds, steps):
@@ -61,6 +61,7 @@ def execute_cheaply(request, monkeypatch, capfd):
     return execute if request.node.get_closest_marker("soak") else execute_here
 
 
+@pytest.mark.turn(3)
 def test_three_sites_find_the_brain_and_the_report_shows_their_masks(tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", install_torch_for_monai())
     commands = [each.replace("flobc run", "flobc run --task-noise seeded") for each in shorten("segmentation", 2, 30)]
@@ -77,6 +78,7 @@ def test_three_sites_find_the_brain_and_the_report_shows_their_masks(tmp_path, m
     assert not list((tmp_path / "shared").glob("masks*"))
 
 
+@pytest.mark.turn(0)
 def test_most_hospitals_are_better_together_and_the_report_shows_the_larger_ones(tmp_path):
     outcomes = follow(list_commands("hospitals"), tmp_path, execute_warm)
     run = find_outcome(outcomes, "flobc run")
@@ -140,6 +142,7 @@ def ask_mlflow(page, folder):
                 os.killpg(server.pid, signal.SIGKILL)
 
 
+@pytest.mark.turn(1)
 @pytest.mark.parametrize(
     ("rounds", "steps", "accuracy"), [(1, 20, 0.7), pytest.param(3, 60, 0.85, marks=pytest.mark.soak)]
 )
@@ -150,6 +153,7 @@ def test_a_table_of_texts_becomes_a_pipeline(tmp_path, execute_cheaply, rounds, 
     assert [answer["label"] for answer in answers] == ["games", "science"]
 
 
+@pytest.mark.turn(4)
 @pytest.mark.parametrize(
     ("rounds", "steps", "accuracy", "right"), [(1, 15, 0.45, 4), pytest.param(3, 60, 0.82, 6, marks=pytest.mark.soak)]
 )

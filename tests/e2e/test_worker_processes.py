@@ -28,7 +28,7 @@ from tests.support.settings import make_settings, run_exactly
 from tests.support.simulations import simulate_text
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.turn(1)]
 
 SPEC = "synthetic:examples=400,features=8,classes=3"
 SIMULATION = """

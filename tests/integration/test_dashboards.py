@@ -34,7 +34,7 @@ from tests.support.prometheus import Prometheus, running_prometheus, write_accel
 from tests.support.system import PATIENCE_S, WholeSystem, whole_system
 from tests.support.topics import append_all
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.turn(0)]
 
 OPTIONS = (
     "--task",

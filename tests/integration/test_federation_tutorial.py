@@ -23,7 +23,7 @@ from flobc.studies.site.study_export import verify_export
 from flobc_site.board_link import get_board_name
 from tests.support.running_sites import find_free_ports, require_programs, running_sites
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.turn(2)]
 SITES = ["east", "north", "south", "west"]
 FEWER_ROUNDS = 3
 PLANTED = "71,intersex,1.23456789,1.5,987654.3,no,no\n"

@@ -34,7 +34,7 @@ from tests.support.system import (
     running,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.turn(1)]
 
 MOVING_BLOCKS, MEASURED_BLOCKS = 3, 12
 VOLUME, VOLUME_BYTES = "192m", 192 << 20

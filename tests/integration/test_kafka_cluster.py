@@ -24,7 +24,7 @@ from tests.support.kafka_cluster import KafkaCluster, running_cluster
 from tests.support.system import whole_system
 from tests.support.topics import keep_trying
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.turn(4)]
 LIMIT_S = 90
 UNCLEAN_ELECTION = 1
 

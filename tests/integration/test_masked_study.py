@@ -10,7 +10,7 @@ from flobc.chain.readers import open_chain
 from tests.support.running_sites import ROOT, find_free_ports, require_programs, running_sites
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.turn(3)]
 SITES = ("east", "north", "south", "west")
 ROUNDS = 8
 GATED = """

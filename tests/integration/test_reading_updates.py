@@ -9,7 +9,7 @@ from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.cli.main import main
 from tests.support.system import whole_system
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.turn(2)]
 
 
 def test_an_auditor_reads_two_blocks_until_their_updates_are_forgotten(

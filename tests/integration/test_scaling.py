@@ -25,7 +25,7 @@ from tests.support.costs import count_system
 from tests.support.programs import require_kafka, require_redis
 from tests.support.system import PATIENCE_S, WholeSystem, running, whole_system
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.turn(2)]
 
 ROOT = Path(__file__).resolve().parents[2]
 TASK = "synthetic:parameters=1000,training_ms=200,scoring_ms=20"

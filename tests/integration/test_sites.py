@@ -222,6 +222,7 @@ def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation, ot
     assert not select.select([other_server], [], [], 0)[0], "the study's code has reached another server"
 
 
+@pytest.mark.turn(0)
 def test_a_budget_holds_across_studies(federation):
     """STUDY-10, STUDY-19, STUDY-23."""
     sites, _, identifier, _ = federation
@@ -282,6 +283,7 @@ task = Wide()
 """
 
 
+@pytest.mark.turn(4)
 def test_a_first_model_that_only_its_proposer_builds_travels_through_its_site(federation):
     """STUDY-34: the model is too large for a proposal."""
     sites, *_ = federation
@@ -318,6 +320,7 @@ for _ in range(65):  # three rounds, so the study ends early (SYNC-27)
 """
 
 
+@pytest.mark.turn(1)
 @pytest.mark.parametrize("names", [SITES[:1], pytest.param(SITES, marks=pytest.mark.soak)], ids=["one", "three"])
 def test_a_script_runs_in_a_study_as_each_site_chooses(federation, names):
     sites, *_ = federation

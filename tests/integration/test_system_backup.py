@@ -13,7 +13,7 @@ from flobc.cli.main import main
 from flobc.protocol.genesis import get_chain_id
 from tests.support.system import WholeSystem, running
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.turn(1)]
 
 OPTIONS = ("--task", "tests.support.paced_task:quick", "--trainers", "2", "--validators", "4", "--round-timeout", "1s")
 

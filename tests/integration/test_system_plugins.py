@@ -52,7 +52,7 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path
 
 
-@pytest.mark.tutorial
+@pytest.mark.turn(2)
 def test_the_commands_of_the_tutorial_give_what_it_says(folder: Path) -> None:
     run, _, verified, _ = (execute(warm_up(command), folder) for command in list_commands("attack-and-rule"))
     assert read_metric(run, "accuracy") > 0.85

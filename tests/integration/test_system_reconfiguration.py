@@ -23,7 +23,7 @@ from tests.support.browser import open_browser, open_page
 from tests.support.chart_scripts import build_job_values, serve_api, store
 from tests.support.system import OPTIONS, VALIDATORS, WholeSystem, whole_system
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.turn(3)]
 
 Capture = pytest.CaptureFixture[str]
 

@@ -21,7 +21,7 @@ from tests.support.learners import train_on
 from tests.support.system import whole_system
 from tests.support.warm_python import warm_python
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.turn(0)]
 
 TASK = f"script:{Path(__file__).parents[1]}/support/scripts/language_model.py {{index}}"
 OPTIONS = "--trainers 3 --validators 1 --steps 4 --codec int16 --no-encryption --round-timeout 20s"

@@ -20,7 +20,7 @@ from tests.support.redis_server import redis_address  # noqa: F401  a fixture
 from tests.support.system import ROUND_TIMEOUT_S, TASK, WholeSystem, whole_system
 from tests.support.system_logs import read_heads_by_height
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.turn(2)]
 
 OPTIONS = (
     f"--task={TASK}",

@@ -20,7 +20,7 @@ from tests.support.freezing import frozen
 from tests.support.system import OPTIONS
 from tests.support.topics import keep_trying
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.turn(1)]
 FAULTS = ("killed", "frozen", "restarted")
 NEW_BLOCKS = 3
 """One block may have been certified before a fault, and another begun. The third needs both topics again."""

@@ -14,9 +14,11 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.chart import Item, get_environment, get_pod, render
+from tests.support.warm_python import lasting_python
 
 ROOT = Path(__file__).resolve().parents[2]
 ENROL = ROOT / "charts" / "flobc" / "files" / "enrol.sh"
+_JOB_MODULES = ("flobc.ops.k8s_jobs.genesis", "flobc.cli.commands.ops", "tests.support.warm_kernels")
 
 
 class Api:
@@ -101,7 +103,7 @@ def run_job(api: Api, job: str, *arguments: str, **variables: str) -> subprocess
         **variables,
         "MODELS": f"{api.volume.name}/models",
     }
-    command = [sys.executable, "-m", "flobc.ops.k8s_jobs", job, *arguments]
+    command = [*lasting_python(*_JOB_MODULES), "-P", "-m", "flobc.ops.k8s_jobs", job, *arguments]
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 

@@ -1,12 +1,14 @@
-"""The pytest option ``--rotate``: run only one of the tests with the marker ``tutorial``, and name the others."""
+"""The pytest option ``--rotate``: of the tests with the marker ``turn``, run only those whose turn it is."""
 
 from collections.abc import Generator
 
 import pytest
 
+TURNS = 5
+
 
 class Rotation:
-    """Chooses the tutorial for a ``turn``. With xdist, workers collect, and tell the controller what they left out."""
+    """Leaves out the tests of other turns. With xdist, workers collect, and tell the controller what they left out."""
 
     def __init__(self, turn: int) -> None:
         self._turn = turn
@@ -15,12 +17,14 @@ class Rotation:
     @pytest.hookimpl(wrapper=True)
     def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Item]) -> Generator[None]:
         yield  # all other selections come first
-        left_out = [item for item in items if item.get_closest_marker("tutorial")]
-        if left_out:
-            del left_out[self._turn % len(left_out)]
+        left_out = {}
+        for item in items:
+            for node, marker in item.iter_markers_with_node("turn"):
+                if marker.args[0] % TURNS != self._turn:  # so that no number is never run
+                    left_out[item] = node.nodeid
         items[:] = [item for item in items if item not in left_out]
-        config.hook.pytest_deselected(items=left_out)
-        self._left_out = [item.nodeid for item in left_out]
+        config.hook.pytest_deselected(items=list(left_out))
+        self._left_out = sorted(set(left_out.values()))
         getattr(config, "workeroutput", {})["left_out"] = self._left_out
 
     @pytest.hookimpl(optionalhook=True)
@@ -29,15 +33,15 @@ class Rotation:
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         if self._left_out:
-            terminalreporter.section('tutorials left out; run them with: make test-slow ARGS="-m tutorial"')
+            terminalreporter.section(f'not in turn {self._turn}; run all turns with: make test-slow ARGS="-m turn"')
             for test in self._left_out:
                 terminalreporter.line(test)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--rotate", type=int, metavar="TURN", help="run only the tutorial whose turn it is")
+    parser.addoption("--rotate", type=int, metavar="TURN", help="leave out the tests of other turns")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     if (turn := config.getoption("--rotate")) is not None:
-        config.pluginmanager.register(Rotation(turn))
+        config.pluginmanager.register(Rotation(turn % TURNS))

@@ -20,6 +20,7 @@ def check(name: str, directory: Path) -> None:
     require_export(architecture, directory)
 
 
+@pytest.mark.turn(0)
 @pytest.mark.e2e
 @pytest.mark.parametrize("name", list_names(ZOO, always=True))
 def test_a_dozen_models(name: str, tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""A run fails if it costs more than its budget, and names the tutorials that it leaves out."""
+"""A run fails if it costs more than its budget, and names the tests that it leaves out."""
 
 import subprocess
 import sys
@@ -24,12 +24,11 @@ def test_an_interpreter_and_its_fork():
     code = "import os, time, torch; os.fork(); time.sleep(2); os._exit(0)"
     subprocess.run([sys.executable, "-c", code], check=True)
 """
-TUTORIALS = """
+TURNS = """
 import pytest
 
-@pytest.mark.tutorial
-@pytest.mark.parametrize("name", "abc")
-def test_a_tutorial(name): ...
+@pytest.mark.parametrize("turn", [pytest.param(turn, marks=pytest.mark.turn(turn)) for turn in range(4)])
+def test_a_story(turn): ...
 
 def test_a_fault(): ...
 """
@@ -60,8 +59,8 @@ def test_cpu_time_and_an_import_of_torch_count_but_a_fork_does_not(tmp_path: Pat
     assert "over the budget for torch and calibrations" in output
 
 
-def test_the_tutorials_that_are_left_out_are_named(tmp_path: Path) -> None:
-    code, output = run_tests(tmp_path, TUTORIALS, "-n1", "--rotate=4")
+def test_the_tests_of_other_turns_are_left_out_and_named(tmp_path: Path) -> None:
+    code, output = run_tests(tmp_path, TURNS, "-n1", "--rotate=6")
     assert code == 0
-    assert [name for name in "abc" if f"test_a_tutorial[{name}]" in output] == ["a", "c"]
+    assert [turn for turn in range(4) if f"test_a_story[{turn}]" in output] == [0, 2, 3]
     assert "2 passed" in output
