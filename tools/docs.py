@@ -1,8 +1,8 @@
 """Generate the parts of docs/ that derive from the code, or check that they are up to date.
 
-docs/reference/parameters.md lists the declared parameters. The diagram in docs/concepts/how-it-works.md shows the
-phases of a round, from the protocol's table of transitions. docs/operate/sizing.md shows what ``tools/sizing.py``
-computes. docs/reference/compatibility.md has the table of releases, and spec/LAYOUTS.md the fields of all messages.
+docs/reference/parameters.md lists the declared parameters, and docs/reference/settings.md the services' settings. The
+diagram in docs/concepts/how-it-works.md shows the phases of a round, from the protocol's table of transitions.
+docs/operate/sizing.md shows what ``tools/sizing.py`` computes, and spec/LAYOUTS.md the fields of all messages.
 
 Usage: python -m tools.docs [--check]
 """
@@ -11,11 +11,15 @@ import re
 import sys
 from collections.abc import Iterable, Mapping
 
+from pydantic.fields import FieldInfo
+
 from flobc.config.parameters import PARAMETERS, Given, Parameter
 from flobc.preparation.presets import PRESETS
 from flobc.preparation.resolve import list_preset_values
 from flobc.protocol.consensus.state_machine import TRANSITIONS, Phase
 from flobc.protocol.parameter_fields import Condition
+from flobc.runtime.credentials import ACCESS_FIELDS
+from flobc.runtime.settings import FILE_OPTION, FILE_VARIABLE, SETTINGS_BY_ROLE, name_variable
 from tools import layouts, sizing
 from tools.generated import ROOT, write_or_check
 
@@ -103,6 +107,50 @@ def build_page(parameters: Iterable[Parameter], presets: Mapping[str, Given]) ->
     return "\n".join(lines)
 
 
+SETTINGS = ROOT / "docs" / "reference" / "settings.md"
+SETTINGS_HEAD = """# Settings of the services
+
+Look up the variables of each [program](../../services/README.md) here. `flobc up` and the charts set them for you. The
+*tracker* is the program that sends a chain's rounds to [experiment trackers](../train/tracking.md).
+
+`make docs` generates this page from the declarations in the code; do not edit it.
+
+A service reads its settings once, at its start, from the environment and from an optional file with lines `NAME=VALUE`.
+The environment takes precedence. Services can share one file, but a name that no service knows is refused.
+[Security](../operate/security.md#settings) explains TLS and passwords.
+"""
+
+
+def describe_default(field: FieldInfo) -> str:
+    """Return the default of a setting as a table cell."""
+    if field.is_required():
+        return "required"
+    if field.default in (None, ""):
+        return "none"
+    return f"`{str(field.default).lower() if isinstance(field.default, bool) else field.default}`"
+
+
+def build_settings_page() -> str:
+    """Return docs/reference/settings.md. Programs share a row if a variable has the same meaning and default."""
+    general: dict[tuple[str, str, str], list[str]] = {}
+    access: dict[tuple[str, str, str], list[str]] = {}
+    for role, kind in SETTINGS_BY_ROLE.items():
+        for name, field in kind.model_fields.items():
+            row = (name_variable(kind, name), field.description or "", describe_default(field))
+            (access if name in ACCESS_FIELDS else general).setdefault(row, []).append(role)
+    general[FILE_VARIABLE, f"file with settings, like `{FILE_OPTION} PATH`", "none"] = list(SETTINGS_BY_ROLE)
+
+    lines = [SETTINGS_HEAD]
+    # The access settings keep their declared order, because their descriptions refer to the row above.
+    for title, rows in (("The node", sorted(general.items())), ("TLS and passwords", list(access.items()))):
+        lines.append(f"## {title}\n\n| variable | programs | meaning | default |\n|---|---|---|---|")
+        for (variable, meaning, default), roles in rows:
+            programs = "all" if len(roles) == len(SETTINGS_BY_ROLE) else ", ".join(roles)
+            lines.append(f"| `{variable}` | {programs} | {meaning} | {default} |")
+        lines.append("")
+    return "\n".join(lines)
+
+
 SIZES = ROOT / "docs" / "operate" / "sizing.md"
 ROUNDS = ROOT / "docs" / "concepts" / "how-it-works.md"
 _DIAGRAM = re.compile(r"```mermaid\n.*?```", re.DOTALL)
@@ -128,6 +176,7 @@ def main(arguments: list[str]) -> int:
     fresh = {
         PAGE: build_page(PARAMETERS.values(), {name: list_preset_values(name) for name in PRESETS}),
         ROOT / "spec" / "LAYOUTS.md": layouts.build_page(),
+        SETTINGS: build_settings_page(),
         SIZES: sizing.build_page(),
         ROUNDS: _DIAGRAM.sub(draw_phases(), ROUNDS.read_text(), count=1),
     }
