@@ -119,7 +119,7 @@ def _describe_installation(*extras: str) -> str:
         return f"run: {_describe_command(f'flobc{suffix}=={__version__}')}"
     if (folder / "pyproject.toml").is_file():
         return f"run: {_describe_command('-e', f'{folder}{suffix}')}"
-    return "use a container image with these packages (`flobc docs containers add-packages`)"
+    return "use a container image with these packages (`flobc docs task-image add-packages`)"
 
 
 def _describe_command(*arguments: str) -> str:

@@ -1,6 +1,6 @@
 # The images of all services. Build one from the repository's root:
 #   docker build -f services/Dockerfile --target trainer -t flobc-trainer .
-# docs/operate/containers.md explains the build arguments and the design.
+# docs/operate/task-image.md explains the build arguments.
 # The targets without torch come first, because a builder without BuildKit builds every stage before its target.
 ARG BASE=python:3.14-slim
 

@@ -8,7 +8,7 @@ Theory of operation: a loss that no longer falls can mean two things: the model 
 
 In doubt, the answer is no. Convergence is no fault, so it is not a notice. It has no effect on the chain.
 
-`flobc docs notices` has the measurements behind the numbers.
+`flobc docs notices` has the conditions.
 """
 
 from collections.abc import Sequence

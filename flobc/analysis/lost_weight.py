@@ -10,7 +10,7 @@ A single dip counts if the model *needs* the trainer. If scores halve a weight, 
 both models (JOINT-2), and so shows whether that made the model worse. The chain does not act on this, because attackers
 can make each other needed.
 
-`flobc docs notices` has the measurements behind the thresholds.
+`flobc docs notices` has the thresholds.
 """
 
 from collections import Counter, defaultdict, deque

@@ -7,7 +7,7 @@ module, so they say the same. Notices have no effect on the chain. Absent traine
 finds their notices in the state. ``lost_weight.py`` finds the trainers that get too little weight. If a chain has
 sites, the findings of ``site_table.py`` become notices too.
 
-`flobc docs notices` has the thresholds and the measurements behind them.
+`flobc docs notices` has the thresholds.
 """
 
 import shlex

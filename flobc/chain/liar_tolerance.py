@@ -73,5 +73,5 @@ def describe_unused(cause: str) -> str:
     """Return the warning that follows the name of a validator which does not use the chain's common examples."""
     return (
         f"scores without the common examples, because {cause}. The model may now tolerate no lying "
-        "validator (`flobc docs common-examples`)."
+        "validator (`flobc docs defences`)."
     )

@@ -166,7 +166,7 @@ def warn_of_single_step(training: TrainSettings, params: ChainParams) -> None:
     if training.steps == 1 and not params.privacy.noise:
         logger.warning(
             "After a single step, updates reveal most examples from which they were learnt, and public models reveal "
-            "some of them. For private data, use more steps%s (`flobc docs leakage`).",
+            "some of them. For private data, use more steps%s (`flobc docs privacy`).",
             "" if training.optimizer == OWN_OPTIMIZER else ", or --dp-epsilon",
         )
 
@@ -398,7 +398,7 @@ def _warn_of_embeddings(workload: Workload) -> None:
         advice = "with requires_grad_(False)"
     logger.warning(
         "The public models reveal which words or ids occur in the training data, because embeddings are trained "
-        "(%s). For private data, freeze them %s (`flobc docs leakage`).",
+        "(%s). For private data, freeze them %s (`flobc docs privacy`).",
         ", ".join(names[:3]) + (", ..." if len(names) > 3 else ""),
         advice,
     )

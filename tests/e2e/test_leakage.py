@@ -56,7 +56,7 @@ def measure(folder: Path, payloads: str, attacks: tuple[str, ...], **changes: An
 
 
 def test_only_readers_of_an_update_recover_its_digits(tmp_path: Path) -> None:
-    """Without encryption, every party reads it. The public models reveal some digits too (docs/concepts/leakage.md)."""
+    """Without encryption, every party reads it. The public models reveal some digits too (docs/concepts/privacy.md)."""
     public = measure(tmp_path, "open", ("linear_layer",), **ONE_STEP)["linear_layer"]
     encrypted = measure(tmp_path, "encrypted", ("linear_layer",), **ONE_STEP)["linear_layer"]
 

@@ -75,9 +75,10 @@ def test_each_program_starts_without_torch_and_tells_its_settings(role: str, tmp
     run = run_with(IMAGE_EXTRAS.get(role, ("services",)), program, tmp_path)
     assert run.returncode == 0, run.stderr
     assert run.stdout.startswith(f"usage: flobc-{role}")
-    table = re.findall(r"^\| `(FLOBC_\w+)` \|", (ROOT / "services" / role / "README.md").read_text(), re.MULTILINE)
+    page = (ROOT / "docs" / "reference" / "settings.md").read_text()
+    table = re.findall(rf"^\| `(FLOBC_\w+)` \| (?:all|[^|]*{role}[^|]*) \|", page, re.MULTILINE)
     assert "FLOBC_GENESIS" in table
-    assert set(table) == set(re.findall(r"FLOBC_\w+", run.stdout)), "README.md and --help name other settings"
+    assert set(table) == set(re.findall(r"FLOBC_\w+", run.stdout)), "settings.md and --help name other settings"
 
 
 def test_a_service_names_all_extras_that_it_lacks(tmp_path: Path) -> None:
@@ -128,7 +129,7 @@ def test_other_failed_imports_are_not_blamed_on_an_extra(name: str) -> None:
         (["flobc-1.dist-info", "uv"], False, "run: uv pip install -p {python} 'flobc[s3]=={version}'"),
         (["flobc-1.dist-info"], False, "run: pip --python {python} install 'flobc[s3]=={version}'"),
         (["pyproject.toml"], True, "run: {python} -m pip install -e '{folder}[s3]'"),
-        ([], True, "(`flobc docs containers add-packages`)"),
+        ([], True, "(`flobc docs task-image add-packages`)"),
     ],
 )
 def test_the_advice_fits_the_way_in_which_flobc_was_installed(

@@ -312,4 +312,4 @@ SITE = (
     ),
 )
 CATALOGUE = SERVICE + CHAIN + LEARNING + GRPC + KAFKA + REDIS + STORES + EXPLORER + SITE
-"""All metrics. ``docs/operate/monitoring.md`` lists them; dashboards and alerts can use no others."""
+"""All metrics. ``docs/reference/metrics.md`` lists them; dashboards and alerts can use no others."""

@@ -501,7 +501,8 @@ def _build_unclear_dates(table: Table, name: str, cell: str) -> DataError:
     file = table.files[cells.index(cell)] if cell in cells.values else table.name
     return DataError(
         f"The column {name!r} of {file} has dates such as {cell}, in which day and month cannot be told apart; give "
-        'it a "format" such as "%d/%m/%Y" in the schema (`flobc docs data-dictionary`), or write them as 2024-12-31.'
+        'it a "format" such as "%d/%m/%Y" in the schema (`flobc docs data the-data-dictionary`), or write them as '
+        "2024-12-31."
     )
 
 

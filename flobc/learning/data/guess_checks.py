@@ -78,7 +78,7 @@ def require_no_questions(questions: Sequence[str]) -> None:
         more = f" There are {len(questions) - _SHOWN} more questions." if len(questions) > _SHOWN else ""
         raise DataError(
             f"{' '.join(questions[:_SHOWN])}{more} Correct the table, or write the guesses to a file with flobc data "
-            "describe --out FILE, check them, and give --schema FILE (`flobc docs data-dictionary`)."
+            "describe --out FILE, check them, and give --schema FILE (`flobc docs data the-data-dictionary`)."
         )
 
 

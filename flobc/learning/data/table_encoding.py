@@ -2,7 +2,7 @@
 
 All parties of a chain must encode their data in the same way. The encoding is therefore computed once, from training
 data, and has a canonical text, whose digest is part of the genesis. As a file it is the *schema*: the data
-dictionary, which a user can edit (`flobc docs data-dictionary`).
+dictionary, which a user can edit (`flobc docs data the-data-dictionary`).
 """
 
 import dataclasses

@@ -160,7 +160,8 @@ def _choose_columns(tables: Sequence[Table], needed: Sequence[str], *, has_schem
                 is_optional = column not in needed and not names_persons(column)
                 raise DataError(
                     f"{table.name} has no column {column!r}, but {owner.name} has. {instead}, list that name in the "
-                    f'schema under "aliases" (`flobc docs data-dictionary`){"; or --drop it" if is_optional else ""}.'
+                    'schema under "aliases" (`flobc docs data other-names-and-codes`)'
+                    f"{'; or --drop it' if is_optional else ''}."
                 )
 
     shown = ", ".join(f"{column!r} of {table.name}" for column, table in list(extras.items())[:10])

@@ -72,7 +72,7 @@ def encode_chats(tokenizer: Any, chats: Sequence[Chat], max_length: int) -> Enco
     if num_cut or num_left_out:
         warnings.append(
             f"{num_cut} of {len(chats)} chats are cut after {max_length} tokens, and {num_left_out} are left out "
-            "because no answer remains; raise max_length (`flobc docs chats`)."
+            "because no answer remains; raise max_length (`flobc docs pretrained chats`)."
         )
     return EncodedChats(Examples({"input_ids": inputs, "attention_mask": mask}, labels), kept_indices, warnings)
 

@@ -252,8 +252,8 @@ def tokenize(
 
     Args:
         tokenizer: A transformers tokenizer, or a name or folder for ``AutoTokenizer.from_pretrained``.
-        texts: N strings, or N chats: lists of messages, or the objects of a chat file (`flobc docs chats`). Chats get
-            the tokenizer's template, only their answers are labels, and they are padded to the longest one.
+        texts: N strings, or N chats: lists of messages, or the objects of a chat file (`flobc docs pretrained`).
+            Chats get the tokenizer's template, only their answers are labels, and they are padded to the longest one.
         labels: One for each text. By default the tokens are also the labels, as language models require. Each text
             then gets the end token if there is room, so that the model learns to stop.
         max_length: The length of each example, in tokens.

@@ -1,4 +1,4 @@
-"""Test a model for backdoors whose triggers a validator knows (`flobc docs backdoors`).
+"""Test a model for backdoors whose triggers a validator knows (`flobc docs defences`).
 
 Theory of operation: a *probe* holds examples of all classes but a trigger's target, once as they are and once with
 the trigger. Both copies are labelled with the target, so the task's accuracy on them is the share that the model

@@ -353,7 +353,7 @@ class AdvisingTask(Protocol):
 
 @dataclass(frozen=True)
 class Trigger:
-    """A mark with which a backdoor may make a classifier choose a certain class (`flobc docs backdoors`).
+    """A mark with which a backdoor may make a classifier choose a certain class (`flobc docs defences`).
 
     The attack is that of BadNets (Gu, Dolan-Gavitt and Garg, arXiv 1708.06733).
 

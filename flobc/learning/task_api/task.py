@@ -102,7 +102,7 @@ class ModelInfo:
     Args:
         tensors: The tensors, in the order in which they lie in the vector.
         embeddings: The names of trained tensors with a row for each word or id. A new chain warns that its models
-            reveal which of these occur (`flobc docs leakage`).
+            reveal which of these occur (`flobc docs privacy`).
         learning_rate: A rate that suits this model. A new chain takes it instead of the task's default.
         files: The name and digest of each file of an exported folder that the chain certifies, such as a tokenizer.
         constants: The name and a digest of 32 bytes of each further value that all parties must share.
@@ -438,10 +438,7 @@ def _as_array(values: Any, name: str) -> Any:
 
 def _suggest_conversion(values: Any) -> str:
     if isinstance(values, Mapping):
-        return (
-            "Put all targets into one array, or give Splits a dataset "
-            "(`flobc docs losses-and-metrics several-targets`)."
-        )
+        return "Put all targets into one array, or give Splits a dataset (`flobc docs own-model several-targets`)."
     if isinstance(values, Sequence | np.ndarray):
         return (
             "All examples need the same shape; pad the shorter ones "

@@ -37,6 +37,6 @@ def describe_backdoors(results: Sequence[TriggerResult]) -> dict[str, str]:
             warnings[result.trigger] = (
                 f"The model may have a backdoor: with the trigger {result.trigger}, it assigns {result.marked:.0%} "
                 f"of other classes' examples to the class {result.target}, and {result.unmarked:.0%} without. Use a "
-                "model from before this began, and see `flobc docs backdoors`."
+                "model from before this began, and see `flobc docs defences`."
             )
     return warnings

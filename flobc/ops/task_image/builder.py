@@ -131,7 +131,7 @@ def _require_docker() -> None:
 @contextmanager
 def _pin_base(base: str) -> Iterator[str]:
     """Context manager: yield a private name for an image, so that both trials use it even if its tag moves."""
-    advice = "Build it (`flobc docs containers`), or name another one with --trainer-image."
+    advice = "Build it (`flobc docs task-image`), or name another one with --trainer-image."
     if _run_docker("image", "inspect", base).returncode:
         # A name without a registry would be pulled from whichever account has that name on Docker's default registry.
         if "/" not in base:

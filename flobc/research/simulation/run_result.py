@@ -354,7 +354,7 @@ class RunResult:
 
     @cached_property
     def sites(self) -> list[Row]:
-        """One row per site: its ``site_tests``, and what the blocks say about it (`flobc docs site-table`).
+        """One row per site: its ``site_tests``, and what the blocks say about it (`flobc docs notices`).
 
         If the trainers are sites, rows have ``size``, ``is_size_agreed``, ``claimed_size``, ``share``, ``size_share``,
         ``validation_loss``, ``validation_metric``, ``is_known_to_differ``, ``finding`` and the key ``trainer``. A site
@@ -469,7 +469,7 @@ class RunResult:
         """One row for each trigger of a ``TriggerTask``: ``trigger``, ``target``, ``unmarked`` and ``marked``.
 
         The last two are the shares of other classes' validation examples that the last model assigns to the target,
-        without and with the trigger (`flobc docs backdoors`).
+        without and with the trigger (`flobc docs defences`).
         """
         return [asdict(result) for result in self._trigger_results]
 

@@ -26,7 +26,7 @@ from flobc.studies.rules.masked_sums import list_variations
 from flobc.study_proof.proposals import ProposedStudy
 
 FEWEST_EXAMPLES = 256
-"""An update from few examples reveals them (`flobc docs leakage`). The default training takes just as many."""
+"""An update from few examples reveals them (`flobc docs privacy`). The default training takes just as many."""
 MEAN = "weighted_mean"
 """The only aggregation rule that uses all updates. Others may make a step from a single site's."""
 FEWEST_VALIDATORS = 2

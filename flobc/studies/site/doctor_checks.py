@@ -97,7 +97,7 @@ def _compare_releases(name: str, member: MemberPresence, own: MemberPresence) ->
         return sentence
     return (
         f"{sentence} They share no new study until both have one protocol version ({member.protocol} and "
-        f"{own.protocol} now); see `flobc docs upgrades`."
+        f"{own.protocol} now); see `flobc docs sites upgrade`."
     )
 
 

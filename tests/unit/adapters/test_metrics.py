@@ -13,7 +13,7 @@ from flobc.errors import UsageError
 from tests.support.scraping import scrape
 
 ROOT = Path(__file__).resolve().parents[3]
-DOCS = ROOT / "docs" / "operate" / "monitoring.md"
+DOCS = ROOT / "docs" / "reference" / "metrics.md"
 
 
 def test_jobs_are_timed_and_their_failures_counted() -> None:

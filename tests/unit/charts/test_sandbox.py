@@ -147,7 +147,7 @@ def test_the_values_of_the_sandbox_give_a_chain_and_their_page_has_their_command
     resolve(parse_parameters(["ops", "genesis", "--dir", "chain", *arguments]), purpose="system")
 
     commands = re.findall(r"(?m)^#   (.+)$", path.read_text())
-    assert "\n".join(commands) in (ROOT / "docs" / "operate" / "sandbox.md").read_text()
+    assert "\n".join(commands) in (ROOT / "docs" / "operate" / "choose-values.md").read_text()
     assert commands[0] == f'make up ARGS="-f k8s/sandbox/{path.name}"'
 
 

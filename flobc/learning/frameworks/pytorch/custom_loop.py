@@ -31,7 +31,7 @@ def validate_loop(module: nn.Module, train_model: TrainModel | None) -> None:
         if train_model is None:
             raise UsageError(
                 f"{name} is a LightningModule, whose Trainer a task does not run; {_AS_SCRIPT}, or give the task a "
-                "train_model that calls Trainer(max_epochs=1).fit(model, batches) (`flobc docs other-frameworks`)."
+                "train_model that calls Trainer(max_epochs=1).fit(model, batches) (`flobc docs own-model lightning`)."
             )
         for hook in _BATCH_HOOKS:
             if getattr(type(module), hook) is not getattr(lightning_class, hook):

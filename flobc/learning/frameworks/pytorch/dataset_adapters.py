@@ -39,7 +39,7 @@ def collect_examples(dataset: Any, label: str = "label") -> Examples:
         if isinstance(target, Mapping):
             raise DataError(
                 f"Each label of the dataset is a dictionary with {', '.join(map(str, target))}; put all targets into "
-                "one array, or give the dataset to Splits as it is (`flobc docs losses-and-metrics several-targets`)."
+                "one array, or give the dataset to Splits as it is (`flobc docs own-model several-targets`)."
             )
         labels.append(np.asarray(target))
         all_inputs.append(inputs)

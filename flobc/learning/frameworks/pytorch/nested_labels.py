@@ -46,7 +46,7 @@ def require_tensor(labels: Labels) -> Tensor:
         raise DataError(
             f"The labels of a batch are a {type(unwrap_labels(labels)).__name__}, but this loss or metric needs one "
             "tensor; give the task an Objective with a loss that reads them, and with a function 'select' for metrics "
-            "(`flobc docs losses-and-metrics several-targets`)."
+            "(`flobc docs own-model several-targets`)."
         )
     return labels
 

@@ -29,7 +29,7 @@ from flobc.learning.frameworks.pytorch.objectives import (
 from flobc.learning.task_api.task import Outcomes
 
 Kind = Literal["classes", "flags", "numbers"]
-DECLARE = "say what the model predicts with loss=Objective(loss, answers=...) (`flobc docs losses-and-metrics losses`)"
+DECLARE = "say what the model predicts with loss=Objective(loss, answers=...) (`flobc docs own-model losses`)"
 _SMALLEST_PROBABILITY = 1e-300
 """Replaces a probability of 0, whose logarithm would look like the output of a model that diverged."""
 

@@ -150,7 +150,7 @@ def test_a_file_beside_a_task_takes_no_librarys_place(tmp_path, monkeypatch):
 def run_guide(text):
     """Run the first block of the guide that contains ``text``, after the page's first block. Return its names."""
     folder = Path(__file__).parents[4] / "docs" / "train"
-    guide = "".join((folder / page).read_text() for page in ("own-model.md", "losses-and-metrics.md"))
+    guide = (folder / "own-model.md").read_text()
     blocks = [part.split("```")[0] for part in guide.split("```python\n")[1:]]
     names: dict[str, Any] = {}
     exec(blocks[0], names)
