@@ -1,8 +1,8 @@
 """Measure how long trainers wait between two trainings, and what a round costs, with real Kafka and Redis.
 
-This checkout, the one that --baseline names, torchft's DiLoCo and an all-reduce of gloo take turns. The table has the
-median of the passes. The peers run in ``.bench/torchft``, which is created if it is missing. It needs Linux, torch,
-Java and Redis, 16 GiB of memory, and a machine that does nothing else.
+FLoBC, torchft's DiLoCo and an all-reduce of gloo take turns. The table has the median of the passes. The peers run in
+``.bench/torchft``, which is created if it is missing. It needs Linux, torch, Java and Redis, 16 GiB of memory, and a
+machine that does nothing else.
 """
 
 import argparse
@@ -22,7 +22,7 @@ from bench.support.processes import marking
 from flobc.ops.local.kafka import start_kafka
 
 OURS = "FLoBC"
-BASELINE = "baseline"
+RIVAL = "torchft"
 PEER_ENVIRONMENT = ROOT / ".bench" / "torchft"
 PEER_REQUIREMENTS = ROOT / "bench" / "peers" / "torchft-requirements.txt"
 PEER_PYTHON = "python3.13"
@@ -30,17 +30,17 @@ PEER_PYTHON = "python3.13"
 PEER_TIMEOUT_S = 600
 
 Pass = dict[str, Results]
-"""The results of one pass, by the name of the checkout or peer."""
+"""The results of one pass, by side: FLoBC or a peer."""
 
 
-def run_pass(names: Sequence[str], setups: dict[str, Setup], peer_python: Path | None) -> Pass:
-    """Run each named measurement once for every side, that is, for each checkout and peer.
+def run_pass(names: Sequence[str], setup: Setup, peer_python: Path | None) -> Pass:
+    """Run each named measurement once for every side.
 
     The sides take turns within a measurement, so that a drift of the machine's speed affects them alike.
     """
     results: dict[str, dict] = defaultdict(dict)
     for name in names:
-        numbers_by_side = {side: MEASUREMENTS[name](setup) for side, setup in setups.items()}
+        numbers_by_side = {OURS: MEASUREMENTS[name](setup)}
         if peer_python is not None and name in PEER_OPTIONS:
             numbers_by_side |= measure_peers(peer_python, PEER_OPTIONS[name])
 
@@ -64,19 +64,18 @@ def measure_peers(python: Path, options: str) -> dict[str, dict[str, float]]:
 
 
 def format_table(rows: Sequence[Row], passes: Sequence[Pass]) -> str:
-    """Return a Markdown table with the median of each side, and the ratio of this checkout to the baseline."""
+    """Return a Markdown table with the median of each side, and the ratio of FLoBC to torchft."""
     sides = list(passes[0])
-    has_baseline = BASELINE in sides
     header = ["", *sides]
-    if has_baseline:
-        header.append("ratio to the baseline")
+    if RIVAL in sides:
+        header.append(f"ratio to {RIVAL}")
 
     lines = [header, ["---"] * len(header)]
     for row in rows:
         values = {side: [row.compute(results[side]) for results in passes] for side in sides}
         cells = [format_median(values[side]) for side in sides]
-        if has_baseline:
-            cells.append(format_ratio(values[OURS], values[BASELINE]))
+        if RIVAL in sides:
+            cells.append("" if None in values[RIVAL] else format_ratio(values[OURS], values[RIVAL]))
         lines.append([row.label, *cells])
     return "\n".join(f"| {' | '.join(line)} |" for line in lines)
 
@@ -86,16 +85,15 @@ def format_median(values: Sequence[float | None]) -> str:
     return "" if None in values else f"{statistics.median(values):.4g}"
 
 
-def format_ratio(ours: Sequence[float], baseline: Sequence[float]) -> str:
-    """Return the ratio of the medians, with the smallest and the largest ratio of a pass."""
-    ratios = [mine / other for mine, other in zip(ours, baseline, strict=True)]
-    return f"{statistics.median(ours) / statistics.median(baseline):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+def format_ratio(ours: Sequence[float], theirs: Sequence[float]) -> str:
+    """Return the median of the passes' ratios, with the smallest and the largest."""
+    ratios = [mine / other for mine, other in zip(ours, theirs, strict=True)]
+    return f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
 
 
 def parse_options() -> argparse.Namespace:
     choices = list(dict.fromkeys(row.measurement for row in ROWS))
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--baseline", type=Path, metavar="DIR", help="another checkout, which runs its own code")
     parser.add_argument("--only", nargs="+", choices=choices, default=choices, help="the rows of these measurements")
     parser.add_argument("--passes", type=int, default=3, help="how often the sides take turns; default: 3")
     parser.add_argument("--rounds", type=int, help="measured rounds of each system; default: those in rows.py")
@@ -103,8 +101,6 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--out", type=Path, metavar="FILE.json", help="gets all numbers after each pass")
 
     options = parser.parse_args()
-    if options.baseline and not (options.baseline / "flobc" / "__init__.py").is_file():
-        parser.error(f"{options.baseline} is no checkout of FLoBC; create one with git worktree add DIR COMMIT")
     if options.passes < 1 or (options.rounds is not None and options.rounds < 1):
         parser.error("--passes and --rounds must be at least 1")
     return options
@@ -125,10 +121,6 @@ def main() -> None:
     names = list(dict.fromkeys(name for row in rows for name in row.list_measurements()))
     machine = get_machine()
 
-    checkouts = {OURS: ROOT}
-    if options.baseline:
-        checkouts[BASELINE] = options.baseline.resolve()
-
     needs_peers = not options.no_peers and any(name in PEER_OPTIONS for name in names)
     peer_python = prepare_peers() if needs_peers else None
 
@@ -137,10 +129,10 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="pause-", dir=PEER_ENVIRONMENT.parent) as folder:
         kafka = start_kafka(Path(folder) / "kafka")
         try:
-            setups = {side: Setup(path, kafka, Path(folder), options.rounds) for side, path in checkouts.items()}
+            setup = Setup(kafka, Path(folder), options.rounds)
             for number in range(1, options.passes + 1):
                 print_progress(f"pass {number} of {options.passes}")
-                passes.append(run_pass(names, setups, peer_python))
+                passes.append(run_pass(names, setup, peer_python))
                 if options.out:
                     options.out.write_text(json.dumps({"machine": machine, "passes": passes}, indent=2) + "\n")
         finally:

@@ -9,7 +9,7 @@ from bench.pause.system import Setup, System, measure_rounds, measure_training
 from bench.support.delayed_link import Distance
 
 Results = Mapping[str, Mapping[str, float]]
-"""The numbers of one pass for one checkout or peer, by the name of the measurement and then by key."""
+"""The numbers of one pass for FLoBC or a peer, by the name of the measurement and then by key."""
 
 NO_SHA = {"OPENSSL_ia32cap": ":~0x20000000"}
 """Hides the SHA instructions of x86 from OpenSSL, which computes SHA-256 for Python."""

@@ -1,7 +1,6 @@
 """Create a chain and start its services, as ``flobc up`` does, but on servers that already run.
 
-``system.py`` runs this as a script. It imports the ``flobc`` of the checkout that is measured, so it may use only what
-the baseline has too.
+``system.py`` runs this as a script, so that the services inherit its marked environment.
 """
 
 import json

@@ -1,11 +1,10 @@
-"""Start the services of one checkout, and measure some of their rounds from outside.
+"""Start the services, and measure some of their rounds from outside.
 
 All systems share one broker, which saves its start and lets Java compile it once. Each has its own Redis.
 """
 
 import itertools
 import json
-import os
 import statistics
 import subprocess
 import sys
@@ -31,7 +30,6 @@ from flobc.ops.local.redis import start_redis
 TASKS = Path(__file__).with_name("tasks")
 WAIT_LIMIT_S = 600
 _POLL_S = 0.02
-_PROGRAMS = ("trainer", "validator", "ledger")
 
 
 @dataclass(frozen=True)
@@ -39,13 +37,11 @@ class Setup:
     """What a measurement gets from the command.
 
     Attributes:
-        checkout: The repository whose code the services run.
         kafka: The shared broker.
         folder: For the services' files. It is on a disk, because Linux does not count writes to a ``tmpfs``.
         rounds: How many rounds to measure; None for the measurement's own number.
     """
 
-    checkout: Path
     kafka: LocalServer
     folder: Path
     rounds: int | None
@@ -134,11 +130,6 @@ def read_whole_lines(path: Path) -> list[str]:
     return path.read_text(errors="replace").split("\n")[:-1] if path.exists() else []
 
 
-def build_python_path(checkout: Path) -> str:
-    """Return the ``PYTHONPATH`` with which the library and the services come from this checkout."""
-    return os.pathsep.join(map(str, [checkout, *(checkout / "services" / program for program in _PROGRAMS)]))
-
-
 def list_chain_options(system: System) -> list[str]:
     """Return the options of ``flobc ops genesis`` for a system."""
     task = f"{TASKS}/{system.task}" if ".py:" in system.task else system.task
@@ -179,13 +170,12 @@ def running_services(system: System, setup: Setup, distance: Distance | None = N
         command += list_chain_options(system)
 
         variables = {
-            "PYTHONPATH": build_python_path(setup.checkout),
             "FLOBC_LOG_LEVEL": "DEBUG",  # only the debug log says when a block is certified
             "OMP_NUM_THREADS": "1",
         }
         environment = cleanup.enter_context(marking({**variables, **system.environment}))
         if subprocess.run(command, env=environment, stdout=subprocess.DEVNULL, check=False).returncode:
-            raise SystemExit(f"The services of {setup.checkout} did not start; the message above says why.")
+            raise SystemExit("The services did not start; the message above says why.")
 
         counts = {"trainer": system.trainers, "validator": system.validators, "ledger": 1}
         nodes = [get_process(root, role, index) for role, count in counts.items() for index in range(count)]
