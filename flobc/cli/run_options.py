@@ -5,6 +5,7 @@ parameters: the task, the data directory and the partitions.
 """
 
 import dataclasses
+import os
 from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import partial
@@ -166,6 +167,15 @@ own_data_options = bundle(
     _declare(_START_FROM),
 )
 """Gives a command ``own_data: OwnData``."""
+
+
+def refuse_budget_variable() -> None:
+    """Raise UsageError if a trainer service's privacy budget is set, because its user would expect a private chain."""
+    if os.environ.get("FLOBC_DP_EPSILON"):
+        raise UsageError(
+            "FLOBC_DP_EPSILON has no effect, because this command gives all trainers the chain's budget; unset it, and "
+            "use --dp-epsilon."
+        )
 
 
 def add_own_data(given: Given, own_data: OwnData, task_or_data: str | None = None, *, as_study: bool = False) -> Given:

@@ -13,6 +13,7 @@ from flobc.cli.run_options import (
     add_own_data,
     own_data_options,
     parameter_options,
+    refuse_budget_variable,
 )
 from flobc.cli.shared_options import DEFAULT_PORT, DIR, PORT
 from flobc.config.parameters import Given
@@ -87,6 +88,7 @@ def run(
     from flobc.cli import run_execution  # noqa: PLC0415 - loads the whole library, which --help does not need
 
     started_s = time.monotonic()
+    refuse_budget_variable()
     given = add_own_data(given, own_data, task_or_data, as_study=True)
     if show_settings:
         run_execution.print_settings(given, scenario, None if new else directory, console)

@@ -1,6 +1,5 @@
 """``flobc up`` and ``flobc down``: run a whole system on this machine."""
 
-import os
 from contextlib import closing
 from dataclasses import asdict
 from pathlib import Path
@@ -26,6 +25,7 @@ from flobc.cli.run_options import (
     add_own_data,
     own_data_options,
     parameter_options,
+    refuse_budget_variable,
 )
 from flobc.cli.shared_options import system_option
 from flobc.config.parameters import PARAMETERS, Given
@@ -157,11 +157,7 @@ def up(
 
 def _refuse_unusable_settings(slowdowns: tuple[str, ...], trainers_per_process: int | None) -> None:
     """Raise UsageError for a variable or a combination of options that would not do what the user expects."""
-    if os.environ.get("FLOBC_DP_EPSILON"):
-        raise UsageError(
-            "FLOBC_DP_EPSILON has no effect, because flobc up gives all trainers the chain's budget; unset it, and use "
-            "--dp-epsilon."
-        )
+    refuse_budget_variable()
     if slowdowns and (trainers_per_process or 1) > 1:
         raise UsageError(
             "The trainers of a process share its workers, so --slowdown would also delay others; leave "

@@ -86,6 +86,8 @@ def test_invalid_budget_in_the_environment(root: Path, capsys, monkeypatch: pyte
     monkeypatch.setenv("FLOBC_DP_EPSILON", "1")
     assert up(root) == 2
     assert "FLOBC_DP_EPSILON has no effect" in capsys.readouterr().err
+    assert main(["run", "synthetic", "--dir", str(root.with_name("run"))]) == 2
+    assert "FLOBC_DP_EPSILON has no effect" in capsys.readouterr().err
 
 
 def test_a_system_knows_which_nodes_form_a_site(root: Path) -> None:
