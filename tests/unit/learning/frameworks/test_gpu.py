@@ -40,7 +40,6 @@ def build_task(build, examples=EXAMPLES):
 def test_the_tests_of_gpus_pass_on_the_stand_in(tmp_path):
     files = [__file__, *(Path(__file__).with_name(f"test_{name}.py") for name in ("placement", "device_model"))]
     command = [sys.executable, "-m", "pytest", "-m", "gpu", "--allowed-skips", os.devnull, "-p", "no:cacheprovider"]
-    command += ["--basetemp", tmp_path / "inner"]  # or it would spend minutes deleting the folders of earlier runs
     environment = os.environ | build_cuda_stand_in(tmp_path)
     done = subprocess.run([*command, *files], env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
