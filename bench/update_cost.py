@@ -15,7 +15,6 @@ import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -39,11 +38,11 @@ _BLOCK = re.compile(rb"block (\d+): (\d+) accepted")
 
 
 @contextmanager
-def running(root: Path, options: Sequence[str], python: str = sys.executable) -> Iterator[dict[str, int | None]]:
+def running(root: Path, options: Sequence[str]) -> Iterator[dict[str, int | None]]:
     """Context manager: run a system, and yield its process ids by name."""
 
     def ask(*arguments: str) -> Any:
-        command = [python, "-P", "-c", PROGRAM, *arguments, "--dir", str(root), "--quiet", "--json"]
+        command = [sys.executable, "-P", "-c", PROGRAM, *arguments, "--dir", str(root), "--quiet", "--json"]
         return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
 
     try:
@@ -83,12 +82,12 @@ def count_received(root: Path, pid: int | None) -> int:
     return sum(map(int, re.findall(rf"pid={pid},.*bytes_received:(\d+)", sockets)))
 
 
-def measure_system(name: str, options: Sequence[str], rounds: int, python: str) -> dict[str, float]:
+def measure_system(name: str, options: Sequence[str], rounds: int) -> dict[str, float]:
     """Return the measurements of a new system by their titles."""
     system, warm_up = SYSTEMS[name]
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         root = Path(folder) / "chain"
-        with running(root, [*system.split(), "--ledgers", "1", *options], python) as processes:
+        with running(root, [*system.split(), "--ledgers", "1", *options]) as processes:
             if read_process(Path(f"/proc/{processes['kafka']}")).command.startswith("docker"):
                 raise SystemExit("Kafka runs in Docker, where its CPU time is not counted; stop the Docker engine.")
             trainer = [pid for process, pid in processes.items() if process.startswith("trainer")][-1]
@@ -117,25 +116,16 @@ def measure_system(name: str, options: Sequence[str], rounds: int, python: str) 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("system", nargs="?", choices=list(SYSTEMS), default="digits")
-    parser.add_argument("--against", metavar="PYTHON", help="measure another installation of FLoBC in turn")
     parser.add_argument("--passes", type=int, default=3)
     parser.add_argument("--rounds", type=int, default=16, help="default: 16, with one change of the reading keys")
     parser.add_argument("--options", default="", help="more options of flobc up")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
 
-    pythons = {"this": sys.executable}
-    if options.against:
-        pythons["other"] = options.against
-    measure = partial(measure_system, options.system, options.options.split(), options.rounds)
-    passes = [{side: measure(python) for side, python in pythons.items()} for _ in range(options.passes)]
-
-    medians = {
-        title: {side: statistics.median(each[side][title] for each in passes) for side in pythons}
-        for title in passes[0]["this"]
-    }
-    rows = [[title, *(f"{value:.2f}" for value in sides.values())] for title, sides in medians.items()]
-    print(json.dumps(medians) if options.json else "\n".join(build_table([options.system, *pythons], rows)))
+    passes = [measure_system(options.system, options.options.split(), options.rounds) for _ in range(options.passes)]
+    medians = {title: statistics.median(each[title] for each in passes) for title in passes[0]}
+    rows = [[title, f"{value:.2f}"] for title, value in medians.items()]
+    print(json.dumps(medians) if options.json else "\n".join(build_table([options.system, "median"], rows)))
 
 
 if __name__ == "__main__":
