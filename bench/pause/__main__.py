@@ -22,7 +22,7 @@ from bench.support.processes import marking
 from flobc.ops.local.kafka import start_kafka
 
 OURS = "FLoBC"
-RIVAL = "torchft"
+COMPARED_PEER = "torchft"
 PEER_ENVIRONMENT = ROOT / ".bench" / "torchft"
 PEER_REQUIREMENTS = ROOT / "bench" / "peers" / "torchft-requirements.txt"
 PEER_PYTHON = "python3.13"
@@ -67,15 +67,16 @@ def format_table(rows: Sequence[Row], passes: Sequence[Pass]) -> str:
     """Return a Markdown table with the median of each side, and the ratio of FLoBC to torchft."""
     sides = list(passes[0])
     header = ["", *sides]
-    if RIVAL in sides:
-        header.append(f"ratio to {RIVAL}")
+    if COMPARED_PEER in sides:
+        header.append(f"ratio to {COMPARED_PEER}")
 
     lines = [header, ["---"] * len(header)]
     for row in rows:
         values = {side: [row.compute(results[side]) for results in passes] for side in sides}
         cells = [format_median(values[side]) for side in sides]
-        if RIVAL in sides:
-            cells.append("" if None in values[RIVAL] else format_ratio(values[OURS], values[RIVAL]))
+        if COMPARED_PEER in sides:
+            theirs = values[COMPARED_PEER]
+            cells.append("" if None in theirs else format_ratio(values[OURS], theirs))
         lines.append([row.label, *cells])
     return "\n".join(f"| {' | '.join(line)} |" for line in lines)
 

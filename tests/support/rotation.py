@@ -19,9 +19,9 @@ class Rotation:
         yield  # all other selections come first
         left_out = {}
         for item in items:
-            for node, marker in item.iter_markers_with_node("turn"):
-                if marker.args[0] % TURNS != self._turn:  # so that no number is never run
-                    left_out[item] = node.nodeid
+            node, marker = next(item.iter_markers_with_node("turn"), (item, None))  # a test's own before its file's
+            if marker and marker.args[0] % TURNS != self._turn:
+                left_out[item] = node.nodeid
         items[:] = [item for item in items if item not in left_out]
         config.hook.pytest_deselected(items=list(left_out))
         self._left_out = sorted(set(left_out.values()))
